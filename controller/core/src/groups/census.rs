@@ -111,7 +111,8 @@ impl FlowCensus {
             // Both readings are ordered by index, so one pass finds the cell's previous flow.
             while previous.next_if(|(earlier, _)| *earlier < index).is_some() {}
             let hash = flow_hash(&cell);
-            let is_new = !elapsed.is_zero() && previous.peek() != Some(&(index, hash));
+            let is_first_reading = elapsed.is_zero();
+            let is_new = !is_first_reading && previous.peek() != Some(&(index, hash));
             self.flows.push((index, hash));
 
             let group = cell.flow(index).group;
@@ -124,6 +125,7 @@ impl FlowCensus {
                 of_member.running += 1;
             }
 
+            // A flow that has ended keeps its cell only until a new flow needs it.
             if !cell.has_ended() {
                 match group.transport {
                     Transport::Tcp => counts.tcp.used += 1,

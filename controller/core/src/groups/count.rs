@@ -8,8 +8,13 @@
 //!
 //! ```text
 //!    31        30       29 ........ 17   16 ........................................ 0
-//!  │ SILENT │ MOVABLE │ WEIGHT         │ NUMBER of backups, or with SILENT of silent ones │
+//!  │ SILENT │ MOVABLE │ weight code    │ number of backups, or with SILENT of silent ones │
 //! ```
+//!
+//! A count has either live members (regular ones and backups) or silent ones, never both.
+//!
+//! The *weight code* is 0 if the mean weight is unknown. Otherwise it is 1 more than a small floating-point number,
+//! with 4 bits of exponent and 9 of mantissa: the bits of the weight as an `f32`, less those of 1.0, and shortened.
 
 use super::{Share, Shares};
 
@@ -19,16 +24,19 @@ use super::{Share, Shares};
 /// `backups` hold the later additions; read it with [`live_backups`](Self::live_backups).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Count {
-    /// Members that are not backups.
+    /// Regular members: those that are neither backups nor silent.
     pub members: u32,
+    /// The number of backups, packed with flags and the mean weight.
     pub backups: u32,
 }
 
 /// In `backups`: the mask of their number. It has room for more than [`MAX_MEMBERS`](super::MAX_MEMBERS).
-const NUMBER: u32 = (1 << WEIGHT_SHIFT) - 1;
-/// In `backups`: the mean weight, as a floating-point number with 4 bits of exponent, plus one. 0: unknown.
-const WEIGHT: u32 = ((1 << (4 + MANTISSA_BITS)) - 1) << WEIGHT_SHIFT;
+const NUMBER_MASK: u32 = (1 << WEIGHT_SHIFT) - 1;
+/// In `backups`: the mask of the weight code.
+const WEIGHT_MASK: u32 = ((1 << (EXPONENT_BITS + MANTISSA_BITS)) - 1) << WEIGHT_SHIFT;
 const WEIGHT_SHIFT: u32 = 17;
+/// Enough for the weights of members, which have 16 bits.
+const EXPONENT_BITS: u32 = 4;
 /// The mean weight is exact to a thousandth.
 const MANTISSA_BITS: u32 = 9;
 /// Bits of an `f32` that the mean weight lacks.
@@ -89,12 +97,12 @@ impl Count {
 
     /// The count of regular members and backups.
     pub(crate) fn live(members: u32, backups: u32) -> Self {
-        Self { members, backups: backups.min(NUMBER) }
+        Self { members, backups: backups.min(NUMBER_MASK) }
     }
 
     /// The count of a gateway whose members are all silent.
     pub(crate) fn only_silent(members: u32) -> Self {
-        if members == 0 { Self::NONE } else { Self { members: 0, backups: members.min(NUMBER) | SILENT } }
+        if members == 0 { Self::NONE } else { Self { members: 0, backups: members.min(NUMBER_MASK) | SILENT } }
     }
 
     /// Sets the mean weight. It is unknown if it is below 1, as from earlier releases.
@@ -102,8 +110,10 @@ impl Count {
         let code = if weight >= 1.0 && self.total() > 0 {
             // The bits of positive floats are ordered like their values, so the code is the rounded distance from 1.
             let above_one = weight.to_bits() - 1_f32.to_bits();
-            let rounded = (above_one + (1 << (DROPPED_BITS - 1))) >> DROPPED_BITS;
-            (rounded + 1).min(WEIGHT >> WEIGHT_SHIFT)
+            let half_step = 1 << (DROPPED_BITS - 1);
+            let rounded = (above_one + half_step) >> DROPPED_BITS;
+            let highest_code = WEIGHT_MASK >> WEIGHT_SHIFT;
+            (rounded + 1).min(highest_code)
         } else {
             0
         };
@@ -112,13 +122,13 @@ impl Count {
 
     /// The mean weight as it is stored.
     pub(super) fn weight_code(self) -> u16 {
-        ((self.backups & WEIGHT) >> WEIGHT_SHIFT) as u16
+        ((self.backups & WEIGHT_MASK) >> WEIGHT_SHIFT) as u16
     }
 
     /// Sets the mean weight from a [`weight_code`](Self::weight_code).
     pub(super) fn with_weight_code(self, code: u16) -> Self {
-        let weight = (u32::from(code) << WEIGHT_SHIFT) & WEIGHT;
-        Self { backups: (self.backups & !WEIGHT) | weight, ..self }
+        let weight = (u32::from(code) << WEIGHT_SHIFT) & WEIGHT_MASK;
+        Self { backups: (self.backups & !WEIGHT_MASK) | weight, ..self }
     }
 
     /// Mean weight of the members; without any, of the backups or the silent ones.
@@ -151,12 +161,12 @@ impl Count {
     /// Number of silent members, if there are no others. They get new flows only while the group has no other members
     /// at any gateway, not even backups.
     pub fn silent(self) -> u32 {
-        if self.members == 0 && self.backups & SILENT != 0 { self.backups & NUMBER } else { 0 }
+        if self.members == 0 && self.backups & SILENT != 0 { self.backups & NUMBER_MASK } else { 0 }
     }
 
     /// Number of backups that are not silent.
     pub fn live_backups(self) -> u32 {
-        if self.backups & SILENT == 0 { self.backups & NUMBER } else { 0 }
+        if self.backups & SILENT == 0 { self.backups & NUMBER_MASK } else { 0 }
     }
 
     /// Number of all members.
@@ -165,13 +175,14 @@ impl Count {
     }
 
     /// Combines two counts of the same gateway, as two rendezvous proxies (the gateways that collect counts) report
-    /// them. The more favourable one holds, and either may know the weight.
+    /// them. The one with more or better members holds, and either may know the weight.
     pub(super) fn merge(self, other: Self) -> Self {
-        let rank = |count: Self| (count.members, count.live_backups(), count.silent(), count.backups & WEIGHT);
+        let rank = |count: Self| (count.members, count.live_backups(), count.silent(), count.backups & WEIGHT_MASK);
         let (better, worse) = if rank(self) >= rank(other) { (self, other) } else { (other, self) };
         let merged = better.with_mean_weight(better.mean_weight().or(worse.mean_weight()).unwrap_or_default());
 
-        // Rendezvous proxies of earlier releases drop the flag.
+        // Rendezvous proxies of earlier releases drop `MOVABLE`, so either count may supply it. But it means something
+        // else for silent members than for live ones.
         let is_of_same_state = (worse.silent() > 0) == (better.silent() > 0);
         merged.with_movable_flows(better.has_movable_flows() || (is_of_same_state && worse.has_movable_flows()))
     }

@@ -149,6 +149,7 @@ impl HashFields {
 
 /// The index of the first UDP cell of a set. The set's number has 4 bits for the address, and then 13 for the ports.
 fn first_cell_of(set: u32, last_address: u8) -> u32 {
+    // `last_address` serves as a mask.
     let address = (set >> 13) & 0xf & u32::from(last_address);
     let mut port = u32::from(above_reserved_ports((set * CELLS_PER_SET) as u16));
     let has_dmux_port = port == u32::from(DMUX_PORT) / CELLS_PER_SET * CELLS_PER_SET;
@@ -171,8 +172,10 @@ fn ticks(count: u32) -> Duration {
 impl Cell {
     /// The member's address and port. For a different gateway, its address and the group's tunnel number.
     pub fn member(&self) -> SocketAddrV4 {
-        // The group's number follows, except in programs of earlier releases. No address begins with a 0.
-        let end = if self.member >> MEMBER_BITS == 0 { self.member } else { self.member >> 16 };
+        // The group's number follows, except in programs of earlier releases. No address begins with a 0, so the
+        // highest bits tell the two layouts apart.
+        let has_group_number = self.member >> MEMBER_BITS != 0;
+        let end = if has_group_number { self.member >> 16 } else { self.member };
         SocketAddrV4::new(Ipv4Addr::from_bits((end >> 16) as u32), end as u16)
     }
 

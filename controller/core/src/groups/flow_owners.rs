@@ -105,7 +105,8 @@ impl UsedCells {
         let left_when_idle = Duration::from_micros(u64::from(MAX_LIFETIME) << TICK_BITS) - MIN_IDLE;
         flows.retain(|(_, cell)| cell.is_established() && cell.left(clock_us) < Some(left_when_idle));
         flows.sort_by_key(|(_, cell)| cell.left(clock_us));
-        flows.truncate((used - all * RELIEVED_PERCENT / 100) as usize);
+        let excess = used - all * RELIEVED_PERCENT / 100;
+        flows.truncate(excess as usize);
         flows
     }
 
@@ -120,10 +121,10 @@ impl UsedCells {
         let mut servers: BTreeMap<(GroupAddress, SocketAddrV4), ForwardingMethods> = BTreeMap::new();
         let mut gateways = BTreeSet::new();
         for (index, cell) in self.open(clock_us).filter(|(_, cell)| !cell.is_closing()) {
-            let own_group = cell.flow(*index).group;
-            let number = cell.serving_group().unwrap_or(Cell::group_number(own_group));
+            let addressed_group = cell.flow(*index).group;
+            let number = cell.serving_group().unwrap_or(Cell::group_number(addressed_group));
             let with_number = by_number.get(&number).map_or(&[][..], Vec::as_slice);
-            let Some(group) = serving_group(own_group, with_number) else { continue };
+            let Some(group) = serving_group(addressed_group, with_number) else { continue };
 
             let end = cell.member();
             // A tunnel has no port, so the cell has the group's number in its place.
@@ -141,14 +142,17 @@ impl UsedCells {
             }
         }
 
+        // The switch has lost its tables, so no other entry names these members and gateways.
+        let has_bucket = false;
         let mut kept = KeptRecords::default();
         for ((group, server), ForwardingMethods { direct, translated }) in servers {
             let flags = MemberFlags { is_silent: true, was_translated: direct && translated, ..MemberFlags::default() };
-            let action = records::of_member(group, server, Share { direct, ..Share::EQUAL }, flags, false);
+            let action = records::of_member(group, server, Share { direct, ..Share::EQUAL }, flags, has_bucket);
             kept.members.extend(action.map(|action| record(group, action)));
         }
         for (group, gateway) in gateways {
-            let action = records::of_gateway(group, gateway, Count::only_silent(1), false, false);
+            let is_weighted = false;
+            let action = records::of_gateway(group, gateway, Count::only_silent(1), is_weighted, has_bucket);
             kept.gateways.extend(action.map(|action| record(group, action)));
         }
         kept
@@ -194,9 +198,11 @@ impl EndedFlow {
         // the flow at another gateway.
         let mut server = self.cell.member();
         let number = self.cell.serving_group().unwrap_or(Cell::group_number(group));
-        if server.port() == number || server.port() == !number {
+        let is_tunnelled = server.port() == number || server.port() == !number;
+        if is_tunnelled {
             return to_client.into_iter().collect();
         }
+        // A group that serves a range of ports keeps the port that the client has addressed.
         let is_in_range_of_ports = number != Cell::group_number(group) && model.group(group).is_none();
         if is_in_range_of_ports {
             server.set_port(group.address.port());

@@ -26,12 +26,13 @@ struct ProxyReport {
     seen: u64,
     groups: BTreeMap<GroupAddress, MembersByGateway>,
     /// Whether its controller answered the last request.
-    answers: bool,
+    is_answering: bool,
 }
 
 /// This gateway in its role as an ingress proxy.
 #[derive(Debug, Clone, Default)]
 pub struct IngressProxy {
+    /// What each other gateway has answered so far. A gateway that has never answered has no entry.
     reports: BTreeMap<GatewayId, ProxyReport>,
     /// The groups that the switch had when this controller started, with the gateways of their flows.
     adopted: BTreeMap<GroupAddress, MembersByGateway>,
@@ -48,12 +49,12 @@ impl IngressProxy {
         self.reports.get(&by).map_or((0, 0), |report| (report.era, report.seen))
     }
 
-    /// Handles a gateway's answer; `None` if there are no changes. Returns whether the gateway may have lost this
-    /// gateway's reports.
+    /// Handles a gateway's answer; `None` if there are no changes. Returns whether that gateway has begun a new
+    /// era, and so may have lost the member counts that this one has reported to it.
     pub fn handle_changes(&mut self, by: GatewayId, delta: Option<MembershipDelta>) -> bool {
         let report = self.reports.entry(by).or_default();
-        if !report.answers {
-            report.answers = true;
+        if !report.is_answering {
+            report.is_answering = true;
             self.changed.extend(report.groups.keys().chain(self.adopted.keys()));
         }
         let Some(delta) = delta else { return false };
@@ -61,7 +62,8 @@ impl IngressProxy {
         let is_new_era = report.era != delta.era;
         report.era = delta.era;
         report.seen = delta.seen;
-        if delta.all {
+        let is_complete_list = delta.all;
+        if is_complete_list {
             self.changed.extend(report.groups.keys());
             report.groups.clear();
         }
@@ -79,14 +81,14 @@ impl IngressProxy {
     /// Records that a gateway does not answer. Its reports are used only for groups without an answering proxy.
     pub fn silent(&mut self, by: GatewayId) {
         if let Some(report) = self.reports.get_mut(&by)
-            && report.answers
+            && report.is_answering
         {
-            report.answers = false;
+            report.is_answering = false;
             self.changed.extend(report.groups.keys());
         }
     }
 
-    /// Marks a group's locations as possibly changed for a different reason.
+    /// Marks a group's locations as possibly changed, as after a change in this gateway's own collection.
     pub fn mark_changed(&mut self, group: GroupAddress) {
         self.changed.insert(group);
     }
@@ -97,10 +99,10 @@ impl IngressProxy {
         self.changed.extend(reported.chain(self.adopted.keys()));
     }
 
-    /// The locations of a group according to a proxy, if that answers.
+    /// The locations of a group according to a proxy, or `None` if that proxy does not answer.
     pub(super) fn report(&self, by: GatewayId, group: GroupAddress) -> Option<&MembersByGateway> {
         let report = self.reports.get(&by)?;
-        if report.answers { Some(report.groups.get(&group).unwrap_or(NOWHERE)) } else { None }
+        if report.is_answering { Some(report.groups.get(&group).unwrap_or(NOWHERE)) } else { None }
     }
 
     /// Sets the gateways that answer no probes.
@@ -116,14 +118,16 @@ impl IngressProxy {
     }
 
     /// Restores the locations from a switch's entries, so that existing flows survive a restart of the controller.
+    /// `gateway` finds a gateway by its address.
     pub fn adopt_entries<'a>(
         &mut self,
         held: impl Iterator<Item = &'a AnyEntry>,
         gateway: impl Fn(std::net::Ipv4Addr) -> Option<GatewayId>,
     ) {
-        for (group, held) in records::read(held) {
-            let at = held.gateways.into_iter().filter_map(|(address, count)| Some((gateway(address)?, count)));
-            self.adopted.insert(group, at.collect());
+        for (group, in_switch) in records::read(held) {
+            let locations =
+                in_switch.gateways.into_iter().filter_map(|(address, count)| Some((gateway(address)?, count)));
+            self.adopted.insert(group, locations.collect());
             self.changed.insert(group);
         }
     }
@@ -132,22 +136,26 @@ impl IngressProxy {
     ///
     /// The last argument is about this gateway: its id, the locations that it has as a rendezvous proxy, and whether it
     /// has run for long enough to have received all reports.
+    ///
+    /// The result has three sources: the reports of other proxies, the locations that this gateway has collected, and
+    /// the adopted ones that no report has replaced yet.
     pub fn at(
         &self,
         group: GroupAddress,
         gateways: impl IntoIterator<Item = GatewayId>,
-        (own_id, own_locations, has_all_reports): (GatewayId, &MembersByGateway, bool),
+        (own_id, own_locations, has_started_up): (GatewayId, &MembersByGateway, bool),
     ) -> MembersByGateway {
         let proxies = rendezvous_proxies(group, gateways);
         let has_answering_proxy = proxies.iter().any(|proxy| match self.reports.get(proxy) {
-            Some(report) => report.answers,
-            None => *proxy == own_id && has_all_reports,
+            Some(report) => report.is_answering,
+            // This gateway does not ask itself, so it has no report of its own.
+            None => *proxy == own_id && has_started_up,
         });
 
         // Outdated reports are better than none, so they count while no proxy of the group answers.
         let mut locations = MembersByGateway::new();
         for (by, report) in &self.reports {
-            let is_current = report.answers && !self.unreachable.contains(by);
+            let is_current = report.is_answering && !self.unreachable.contains(by);
             if (is_current || !has_answering_proxy)
                 && let Some(reported) = report.groups.get(&group)
             {
@@ -157,15 +165,18 @@ impl IngressProxy {
         merge_into(&mut locations, own_locations);
 
         if let Some(adopted) = self.adopted.get(&group) {
-            // The rendezvous proxies also list gateways that have failed, which the first probes have yet to detect.
-            if !has_all_reports {
+            // The rendezvous proxies also list gateways that have failed, which the first probes have yet to detect. So
+            // at first only the gateways that the switch already uses count.
+            if !has_started_up {
                 locations.retain(|gateway, _| adopted.contains_key(gateway));
             }
             // An adopted location stays until a report can replace it. A gateway whose controller is away still serves,
             // but cannot report that.
-            let has_heard_a_proxy = proxies.iter().any(|proxy| self.reports.contains_key(proxy));
+            let has_proxy_ever_answered = proxies.iter().any(|proxy| self.reports.contains_key(proxy));
             for (&gateway, &count) in adopted {
-                let is_replaced = has_heard_a_proxy || (has_answering_proxy && self.reports.contains_key(&gateway));
+                // If only this gateway is left as a proxy, it has the counts of each controller that has answered.
+                let has_reported_here = has_answering_proxy && self.reports.contains_key(&gateway);
+                let is_replaced = has_proxy_ever_answered || has_reported_here;
                 if !is_replaced {
                     locations.entry(gateway).or_insert(count);
                 }
@@ -182,7 +193,7 @@ impl IngressProxy {
     }
 }
 
-/// Adds the locations that one proxy reports.
+/// Adds the locations that one proxy reports. Of two counts for a gateway, the one with the better members holds.
 fn merge_into(locations: &mut MembersByGateway, reported: &MembersByGateway) {
     for (&gateway, &count) in reported {
         let merged = locations.entry(gateway).or_default();

@@ -69,6 +69,7 @@ pub(crate) fn longest_stay(lease: Duration) -> Duration {
 pub struct Members {
     /// The shares for the plan.
     groups: BTreeMap<GroupAddress, Shares>,
+    /// What each member's server has reported last, and the member's state.
     renewals: BTreeMap<(GroupAddress, SocketAddrV4), Renewal>,
     settings: BTreeMap<GroupAddress, Settings>,
     /// Time at which each member becomes silent, or a silent one is removed.
@@ -80,7 +81,7 @@ pub struct Members {
     next_updates: BTreeMap<GroupAddress, Duration>,
     /// Changes of states since the last [`Self::take_events`].
     events: Vec<MemberChange>,
-    /// Set for good by [`Self::distrust_restored`], because the switch may be read only afterwards.
+    /// Set by [`Self::distrust_restored`]. It stays set, because the members may be restored only afterwards.
     distrusts_restored: bool,
 }
 
@@ -127,7 +128,7 @@ impl Members {
         let lease = self.lease();
         // After a late renewal, the gateway waits longer than the lease that it tells the server.
         let time_until_silent = if is_late { lease_of(self.deadlines.len() * LATE_FACTOR) } else { lease };
-        let shortest = if report.is_idle { IDLE_LEASE } else { Duration::ZERO };
+        let minimum_lease = if report.is_idle { IDLE_LEASE } else { Duration::ZERO };
 
         let is_drained = self.settings_of(group, member).draining;
         let renewal = self.renewals.entry(key).or_insert_with(|| Renewal::new(report.share, MemberFlags::default()));
@@ -137,13 +138,14 @@ impl Members {
             self.changed.insert(group);
         }
 
-        renewal.lease_end = now + lease.max(shortest);
+        renewal.lease_end = now + lease.max(minimum_lease);
         renewal.idle_removal = if report.is_idle { Some(now + renewal.idle_stay(group.transport)) } else { None };
         renewal.first_renewal_due = None;
-        // The draining may have ended while the controller was away.
+        // An operator's closing of flows lasts only while the member is drained. The draining may have ended while
+        // the controller was away.
         renewal.flags.is_closed &= is_drained;
 
-        self.set_deadline(group, member, now + time_until_silent.max(shortest));
+        self.set_deadline(group, member, now + time_until_silent.max(minimum_lease));
         self.update_share(group, member);
         Ok(())
     }
@@ -199,8 +201,8 @@ impl Members {
     /// The flags of a group's members, for the plan.
     #[doc(hidden)]
     pub fn flags(&self, group: GroupAddress) -> FlagsByMember {
-        let least = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
-        let renewals = self.renewals.range((group, least)..).take_while(|((of, _), _)| *of == group);
+        let lowest_address = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
+        let renewals = self.renewals.range((group, lowest_address)..).take_while(|((of, _), _)| *of == group);
         let flags = renewals.map(|((_, member), renewal)| (*member, renewal.planned_flags));
         flags.filter(|(_, flags)| *flags != MemberFlags::default()).collect()
     }
@@ -211,7 +213,9 @@ impl Members {
         let count = records::reported_count(shares, flags);
         let is_movable =
             |member: &SocketAddrV4| self.renewals.get(&(group, *member)).is_some_and(Renewal::has_movable_flows);
-        if count.silent() == 0 && shares.keys().all(is_movable) { count.with_movable_flows(true) } else { count }
+        // For silent members the flag means that flows move at once, and `records` has decided that.
+        let is_all_silent = count.silent() > 0;
+        if !is_all_silent && shares.keys().all(is_movable) { count.with_movable_flows(true) } else { count }
     }
 
     /// The lease of a new or renewed member. With four renewals in a lease, a single lost datagram removes no member.
@@ -433,6 +437,7 @@ impl Members {
     /// The groups with changed members since the last call, and these members.
     pub fn take_changes(&mut self) -> BTreeMap<GroupAddress, Shares> {
         self.next_updates.clear();
+        // Without pauses, all groups are due. The pauses that this call sets are dropped, too.
         let changes = self.changes_due(Duration::ZERO);
         self.next_updates.clear();
         changes

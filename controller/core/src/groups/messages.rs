@@ -209,6 +209,7 @@ fn count_message(group: GroupAddress, count: Count) -> peers::Count {
         backups: count.live_backups() + count.silent(),
         are_silent: count.silent() > 0,
         mean_weight: count.mean_weight().unwrap_or_default(),
+        // Despite its name, the field has the flag of live members, too.
         is_shedding: count.has_movable_flows(),
     }
 }

@@ -42,11 +42,11 @@ pub struct Proxies {
     rendezvous: RendezvousProxy,
     ingress: IngressProxy,
     /// The last processed change of its own rendezvous proxy.
-    seen: u64,
+    own_seen: u64,
     /// The era of its own rendezvous proxy at that time.
-    era: u64,
+    own_era: u64,
     /// The groups whose last locations were not empty.
-    listed: BTreeSet<GroupAddress>,
+    groups_with_locations: BTreeSet<GroupAddress>,
     /// The end of the [`STARTUP_DELAY`].
     startup_end: Duration,
     has_started_up: bool,
@@ -63,9 +63,9 @@ impl Proxies {
             join: JoinProxy::default(),
             rendezvous: RendezvousProxy::new(era),
             ingress: IngressProxy::default(),
-            seen: 0,
-            era,
-            listed: BTreeSet::new(),
+            own_seen: 0,
+            own_era: era,
+            groups_with_locations: BTreeSet::new(),
             startup_end: now + STARTUP_DELAY,
             has_started_up: false,
             is_restored: false,
@@ -99,6 +99,7 @@ impl Proxies {
         unreachable: &BTreeSet<GatewayId>,
         prefixes: Vec<AnycastPrefix>,
     ) {
+        // `forget` drops the counts of gateways that are removed or long silent. It must not drop this one's.
         self.rendezvous.hears(now, self.own);
         self.rendezvous.forget(now, |gateway| all.contains(&gateway));
 
@@ -137,6 +138,7 @@ impl Proxies {
 
     /// The changes for another gateway that has those up to `seen` of an era.
     pub fn news(&mut self, now: Duration, requester: GatewayId, (era, seen): (u64, u64)) -> Option<MembershipDelta> {
+        // A request shows that the gateway is alive, so its counts are kept.
         self.rendezvous.hears(now, requester);
         if now < self.startup_end {
             return None;
@@ -186,9 +188,9 @@ impl Proxies {
             let own = (self.own, self.rendezvous.at(group), self.has_started_up);
             let locations = self.ingress.at(group, self.candidates.of(group), own);
             if locations.is_empty() {
-                self.listed.remove(&group);
+                self.groups_with_locations.remove(&group);
             } else {
-                self.listed.insert(group);
+                self.groups_with_locations.insert(group);
             }
             changes.insert(group, locations);
         }
@@ -198,17 +200,17 @@ impl Proxies {
     /// Marks the groups that have changed at this gateway's own rendezvous proxy.
     fn follow_own_rendezvous(&mut self) {
         // A new era may have dropped changes.
-        if self.era != self.rendezvous.era() {
-            self.era = self.rendezvous.era();
-            for &group in &self.listed {
+        if self.own_era != self.rendezvous.era() {
+            self.own_era = self.rendezvous.era();
+            for &group in &self.groups_with_locations {
                 self.ingress.mark_changed(group);
             }
         }
 
-        for group in self.rendezvous.changed_since(self.seen) {
+        for group in self.rendezvous.changed_since(self.own_seen) {
             self.ingress.mark_changed(group);
         }
-        self.seen = self.rendezvous.changes();
+        self.own_seen = self.rendezvous.changes();
     }
 
     /// The gateways about whose members the group's answering rendezvous proxies disagree, because one misses reports.
@@ -221,7 +223,11 @@ impl Proxies {
         }
 
         // Numbers may be inaccurate, so only the kinds of members are compared.
-        let kinds = |count: &Count| (count.members > 0, count.silent() > 0);
+        let kinds = |count: &Count| {
+            let has_regular_members = count.members > 0;
+            let is_all_silent = count.silent() > 0;
+            (has_regular_members, is_all_silent)
+        };
         let mut disputed = BTreeSet::new();
         for (gateway, count) in reports.iter().copied().flatten() {
             if reports.iter().any(|other| other.get(gateway).map(kinds) != Some(kinds(count))) {

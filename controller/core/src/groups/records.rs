@@ -126,7 +126,7 @@ pub(crate) fn of_member(
 }
 
 /// The record of another gateway, unless a bucket says all about it. Number and weight of its members are stored only
-/// if they affect the buckets, because they change often.
+/// if they affect the buckets (`is_weighted`), because they change often.
 pub(crate) fn of_gateway(
     group: GroupAddress,
     gateway: Ipv4Addr,
@@ -135,7 +135,8 @@ pub(crate) fn of_gateway(
     has_bucket: bool,
 ) -> Option<GroupBucketAction> {
     // The record describes the gateway's best members.
-    let (flags, number) = if count.members > 0 {
+    let has_regular_members = count.members > 0;
+    let (flags, number) = if has_regular_members {
         (0, count.members)
     } else if count.live_backups() > 0 {
         (BACKUP, count.live_backups())
@@ -154,7 +155,10 @@ pub(crate) fn of_gateway(
 
 /// The record of a gateway that gets no new flows, because it does not answer.
 pub(crate) fn of_awaited_gateway(group: GroupAddress, gateway: Ipv4Addr) -> GroupBucketAction {
-    record(SocketAddrV4::new(gateway, tunnel_number(group)), ForwardingMethod::Proxy, AWAITED | 1, 0)
+    let end = SocketAddrV4::new(gateway, tunnel_number(group));
+    let number = 1;
+    let unknown_weight = 0;
+    record(end, ForwardingMethod::Proxy, AWAITED | number, unknown_weight)
 }
 
 /// The address of the gateway, if the entry is a record of [`of_awaited_gateway`].

@@ -49,24 +49,29 @@ pub enum Contact {
     Failing,
 }
 
+/// How far this gateway has followed another one's counts: the era, and the number of the last change. A gateway
+/// numbers its changes, and begins a new *era* when it may have lost some.
+type Position = (u64, u64);
+/// No gateway has the era 0, so a poll from this position gets the complete list.
+const FROM_THE_START: Position = (0, 0);
+
 /// The counts of one gateway, in place of those of the rendezvous proxies.
 #[derive(Debug, Default)]
 struct KeptCounts {
     /// The gateway's members of each group.
     counts: BTreeMap<GroupAddress, Count>,
-    /// The era and the number of the last change in an answer. A gateway numbers its changes, and begins a new *era*
-    /// when it may have lost some.
-    seen: (u64, u64),
-    /// Groups that the parts of a complete list have not named yet.
+    /// The position of the last answer to a poll.
+    seen: Position,
+    /// While a complete list arrives in several answers: the groups of `counts` that it has not named yet.
     unconfirmed: BTreeSet<GroupAddress>,
     /// The time until which the gateway is polled.
     polled_until: Duration,
     next_poll: Duration,
     /// The last time at which its controller answered.
-    controller_heard: Duration,
+    controller_heard_at: Duration,
     /// The last time at which its switch answered probes.
-    switch_heard: Duration,
-    /// The counts are from recent answers to polls.
+    switch_heard_at: Duration,
+    /// The counts are from recent answers to polls, not from the rendezvous proxies or the switch's entries.
     is_exact: bool,
     /// Its controller has not answered for long, so nobody checks its members.
     is_unchecked: bool,
@@ -75,8 +80,8 @@ struct KeptCounts {
 impl KeptCounts {
     /// Follows the passing of time: the members become unchecked, and are forgotten in the end. Adds the affected
     /// groups to `changed`.
-    fn age(&mut self, now: Duration, max_silence: Duration, changed: &mut BTreeSet<GroupAddress>) {
-        let is_unchecked = now >= self.controller_heard + max_silence;
+    fn age(&mut self, now: Duration, unchecked_after: Duration, changed: &mut BTreeSet<GroupAddress>) {
+        let is_unchecked = now >= self.controller_heard_at + unchecked_after;
         if self.is_unchecked != is_unchecked {
             self.is_unchecked = is_unchecked;
             if is_unchecked {
@@ -85,8 +90,8 @@ impl KeptCounts {
             changed.extend(self.counts.keys());
         }
 
-        if now >= self.switch_heard + FORGET_AFTER {
-            self.seen = Default::default();
+        if now >= self.switch_heard_at + FORGET_AFTER {
+            self.seen = FROM_THE_START;
             changed.extend(std::mem::take(&mut self.counts).into_keys());
         }
     }
@@ -100,23 +105,25 @@ struct Dispute {
     gateways: BTreeSet<GatewayId>,
 }
 
-/// The counts that the plan uses.
+/// The locations of all groups, from which the switch's entries are planned.
 #[derive(Debug)]
 pub struct RemoteMembers {
     own: GatewayId,
-    /// This gateway's counts, for the polls of others.
+    /// This gateway's counts, for the polls of others. The type is used only because it numbers the changes.
     own_counts: RendezvousProxy,
-    /// The number of live members here.
+    /// The number of live members here: those that are not silent.
     own_members: BTreeMap<GroupAddress, u32>,
     /// The locations according to the rendezvous proxies.
     reported: BTreeMap<GroupAddress, MembersByGateway>,
+    /// Lets `outages` tell whether the servers of a failed gateway have moved.
     recent_joins: RecentJoins,
     /// The groups whose rendezvous proxies disagree.
     disputes: BTreeMap<GroupAddress, Dispute>,
+    /// The gateways whose `reported` counts are not relied on at present.
     kept: BTreeMap<GatewayId, KeptCounts>,
     outages: BTreeMap<GatewayId, Outage>,
     /// The groups and gateways through which checks get no answer.
-    failed: BTreeSet<(GroupAddress, GatewayId)>,
+    failed_checks: BTreeSet<(GroupAddress, GatewayId)>,
     /// The groups whose locations may have changed since the last [`take_changes`](Self::take_changes).
     changed: BTreeSet<GroupAddress>,
 }
@@ -133,18 +140,20 @@ impl RemoteMembers {
             disputes: BTreeMap::new(),
             kept: BTreeMap::new(),
             outages: BTreeMap::new(),
-            failed: BTreeSet::new(),
+            failed_checks: BTreeSet::new(),
             changed: BTreeSet::new(),
         }
     }
 
     /// Sets the count of a group's members at this gateway.
     pub fn set_own_count(&mut self, now: Duration, group: GroupAddress, count: Count) {
-        self.own_counts.joined(now, self.own, false, [(group, count)]);
+        let is_complete_list = false;
+        self.own_counts.joined(now, self.own, is_complete_list, [(group, count)]);
 
         let live = live_members(count);
         let before = if live == 0 { self.own_members.remove(&group) } else { self.own_members.insert(group, live) };
         self.recent_joins.note(now, group, self.own, before.unwrap_or(0), live);
+        // A new member here may be a server that has left a failed gateway, whose flows then need not wait for it.
         if self.outages.values().any(|outage| outage.members_elsewhere.contains_key(&group)) {
             self.changed.insert(group);
         }
@@ -193,30 +202,33 @@ impl RemoteMembers {
         // A short dispute is usual, because a report does not reach all proxies at once.
         let lasting = self.disputes.values().filter(|dispute| now >= dispute.since + REPORT_TIME);
         let disputed: BTreeSet<_> = lasting.flat_map(|dispute| &dispute.gateways).copied().collect();
-        let max_silence = UNCHECKED_AFTER.max(3 * self.poll_interval());
+        // With many gateways polls are rare, and a single lost one must not count as silence.
+        let unchecked_after = UNCHECKED_AFTER.max(3 * self.poll_interval());
 
         for (&gateway, &contact) in contacts {
             let needs_polls = contact == Contact::Failing || disputed.contains(&gateway);
-            if needs_polls || contact == Contact::Awaited {
+            let needs_kept_counts = needs_polls || contact == Contact::Awaited;
+            if needs_kept_counts {
                 self.kept.entry(gateway).or_insert_with(|| KeptCounts {
                     counts: counts_at(&self.reported, gateway).collect(),
-                    controller_heard: now,
-                    switch_heard: now,
+                    controller_heard_at: now,
+                    switch_heard_at: now,
                     ..KeptCounts::default()
                 });
             }
 
             let Some(kept) = self.kept.get_mut(&gateway) else { continue };
             if needs_polls {
+                // The polls outlast the fault, until the rendezvous proxies have the gateway's reports again.
                 kept.polled_until = now + REPORT_TIME;
             }
             if contact == Contact::Working {
-                kept.controller_heard = now;
+                kept.controller_heard_at = now;
             }
             if !unreachable.contains(&gateway) {
-                kept.switch_heard = now;
+                kept.switch_heard_at = now;
             }
-            kept.age(now, max_silence, &mut self.changed);
+            kept.age(now, unchecked_after, &mut self.changed);
         }
 
         self.drop_needless_counts(now, contacts);
@@ -255,23 +267,24 @@ impl RemoteMembers {
     pub fn on_answer(&mut self, now: Duration, by: GatewayId, asked: (u64, u64), news: MembershipDelta) {
         // Datagrams may be late or duplicated.
         let Some(kept) = self.kept.get_mut(&by).filter(|kept| kept.seen == asked) else { return };
-        if !kept.is_exact && !news.all {
-            // Other sources have changed the counts since the last answer.
-            kept.seen = Default::default();
+        let begins_complete_list = news.all;
+        if !kept.is_exact && !begins_complete_list {
+            // Other sources have changed the counts since the last answer, so only a complete list makes them exact.
+            kept.seen = FROM_THE_START;
             kept.next_poll = now;
             return;
         }
 
-        kept.controller_heard = now;
+        kept.controller_heard_at = now;
         kept.is_exact = true;
         kept.seen = (news.era, news.seen);
-        if news.all {
+        if begins_complete_list {
             kept.unconfirmed = kept.counts.keys().copied().collect();
         }
 
-        for (group, at) in &news.groups {
+        for (group, locations) in &news.groups {
             kept.unconfirmed.remove(group);
-            match at.get(&by) {
+            match locations.get(&by) {
                 Some(count) => kept.counts.insert(*group, *count),
                 None => kept.counts.remove(group),
             };
@@ -298,12 +311,13 @@ impl RemoteMembers {
     pub fn is_in_doubt(&self, now: Duration, gateway: GatewayId) -> bool {
         self.kept
             .get(&gateway)
-            .is_some_and(|kept| now < kept.polled_until && now > kept.controller_heard + 2 * self.poll_interval())
+            .is_some_and(|kept| now < kept.polled_until && now > kept.controller_heard_at + 2 * self.poll_interval())
     }
 
-    /// Handles a switch's answer that the group has a member there.
+    /// Handles a switch's answer that the group has a member there. It counts only if that gateway's members are
+    /// unchecked, and as one backup, because the switch tells neither their number nor their health.
     pub fn on_member_found(&mut self, group: GroupAddress, at: GatewayId) {
-        let backup = Count::live(0, 1);
+        let backup = Count { members: 0, backups: 1 };
         if let Some(kept) = self.kept.get_mut(&at).filter(|kept| kept.is_unchecked)
             && kept.counts.insert(group, backup) != Some(backup)
         {
@@ -313,74 +327,74 @@ impl RemoteMembers {
 
     /// Sets the groups and gateways through which checks get no answer.
     pub fn set_failed(&mut self, failed: &BTreeSet<(GroupAddress, GatewayId)>) {
-        self.changed.extend(self.failed.symmetric_difference(failed).map(|(group, _)| group));
-        self.failed.clone_from(failed);
+        self.changed.extend(self.failed_checks.symmetric_difference(failed).map(|(group, _)| group));
+        self.failed_checks.clone_from(failed);
     }
 
     /// The groups with possibly changed locations since the last call, and these locations.
     pub fn take_changes(&mut self, now: Duration, proxies: &mut Proxies) -> BTreeMap<GroupAddress, MembersByGateway> {
-        for (group, at) in proxies.take_changes(now) {
+        for (group, locations) in proxies.take_changes(now) {
             let since = self.disputes.remove(&group).map_or(now, |dispute| dispute.since);
             let gateways = proxies.disputed(group);
             if !gateways.is_empty() {
                 self.disputes.insert(group, Dispute { since, gateways });
             }
-            self.on_report(now, group, at);
+            self.on_report(now, group, locations);
         }
         std::mem::take(&mut self.changed).into_iter().map(|group| (group, self.at(group))).collect()
     }
 
     /// Takes the new locations of a group from the rendezvous proxies.
-    fn on_report(&mut self, now: Duration, group: GroupAddress, at: MembersByGateway) {
+    fn on_report(&mut self, now: Duration, group: GroupAddress, after: MembersByGateway) {
         let before = self.reported.remove(&group).unwrap_or_default();
-        for gateway in before.keys().chain(at.keys()).collect::<BTreeSet<_>>() {
+        for gateway in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
             let live = |counts: &MembersByGateway| counts.get(gateway).copied().map_or(0, live_members);
-            self.recent_joins.note(now, group, *gateway, live(&before), live(&at));
+            self.recent_joins.note(now, group, *gateway, live(&before), live(&after));
         }
 
         for (gateway, kept) in &mut self.kept {
-            if before.get(gateway) == at.get(gateway) {
+            if before.get(gateway) == after.get(gateway) {
                 continue;
             }
             kept.next_poll = now;
             // Recent answers to polls are better than a report. And a missing count may only have been forgotten.
-            let has_recent_answer = kept.is_exact && now <= kept.controller_heard + REPORT_TIME;
-            if !has_recent_answer && let Some(count) = at.get(gateway) {
+            let has_recent_answer = kept.is_exact && now <= kept.controller_heard_at + REPORT_TIME;
+            if !has_recent_answer && let Some(count) = after.get(gateway) {
                 kept.is_exact = false;
                 kept.counts.insert(group, *count);
             }
         }
 
-        if before != at {
+        if before != after {
             self.changed.insert(group);
         }
-        if !at.is_empty() {
-            self.reported.insert(group, at);
+        if !after.is_empty() {
+            self.reported.insert(group, after);
         }
     }
 
     /// The locations of a group: the reported ones, corrected by kept counts, failed checks and outages.
     fn at(&self, group: GroupAddress) -> MembersByGateway {
-        let mut all = self.reported.get(&group).cloned().unwrap_or_default();
+        let mut locations = self.reported.get(&group).cloned().unwrap_or_default();
         for (&gateway, kept) in &self.kept {
             match kept.counts.get(&group) {
-                Some(count) if kept.is_unchecked && count.members > 0 => {
-                    let backups = Count::live(0, count.total()).with_weight_code(count.weight_code());
-                    all.insert(gateway, backups.with_movable_flows(count.has_movable_flows()))
+                Some(count) if kept.is_unchecked && has_regular_members(*count) => {
+                    locations.insert(gateway, as_backups(*count))
                 }
-                Some(count) => all.insert(gateway, *count),
-                None => all.remove(&gateway),
+                Some(count) => locations.insert(gateway, *count),
+                None => locations.remove(&gateway),
             };
         }
 
-        for (&gateway, count) in &mut all {
-            if count.silent() == 0 && self.failed.contains(&(group, gateway)) {
+        for (&gateway, count) in &mut locations {
+            let is_all_silent = count.silent() > 0;
+            if !is_all_silent && self.failed_checks.contains(&(group, gateway)) {
                 *count = silenced(*count);
             }
         }
 
-        self.apply_outages(group, &mut all);
-        all
+        self.apply_outages(group, &mut locations);
+        locations
     }
 }
 
@@ -390,6 +404,17 @@ fn counts_at(
     gateway: GatewayId,
 ) -> impl Iterator<Item = (GroupAddress, Count)> {
     reported.iter().filter_map(move |(group, locations)| Some((*group, *locations.get(&gateway)?)))
+}
+
+/// Whether there are members that are neither backups nor silent.
+fn has_regular_members(count: Count) -> bool {
+    count.members > 0
+}
+
+/// The same members as backups, which get new flows only if there are no regular members.
+fn as_backups(count: Count) -> Count {
+    let backups = Count::live(0, count.total()).with_weight_code(count.weight_code());
+    backups.with_movable_flows(count.has_movable_flows())
 }
 
 /// The members that are not silent.

@@ -95,9 +95,9 @@ pub struct MembershipDelta {
 
 #[derive(Debug, Clone, Default)]
 struct GroupLocations {
-    at: MembersByGateway,
-    /// The number of the last change.
-    changed: u64,
+    locations: MembersByGateway,
+    /// The number of the group's last change; 0 before the first.
+    last_change: u64,
 }
 
 /// This gateway in its role as a rendezvous proxy.
@@ -110,9 +110,9 @@ pub struct RendezvousProxy {
     /// The number of the last change.
     changes: u64,
     /// Groups without members, by their last change.
-    empty: BTreeSet<u64>,
+    empty_groups: BTreeSet<u64>,
     /// Time of the last message from each join proxy.
-    heard: BTreeMap<GatewayId, Duration>,
+    last_heard: BTreeMap<GatewayId, Duration>,
     load: ReportRate,
 }
 
@@ -151,13 +151,14 @@ impl RendezvousProxy {
             groups: BTreeMap::new(),
             by_change: BTreeMap::new(),
             changes: 0,
-            empty: BTreeSet::new(),
-            heard: BTreeMap::new(),
+            empty_groups: BTreeSet::new(),
+            last_heard: BTreeMap::new(),
             load: ReportRate::default(),
         }
     }
 
     /// Handles a join proxy's report of its members. Returns the allowed error of its counts from then on, in percent.
+    /// With `all`, the report is complete; otherwise it has only the changed counts.
     pub fn joined(
         &mut self,
         now: Duration,
@@ -185,35 +186,39 @@ impl RendezvousProxy {
 
     /// The groups with members at a gateway.
     fn groups_at(&self, gateway: GatewayId) -> Vec<GroupAddress> {
-        self.groups.iter().filter(|(_, known)| known.at.contains_key(&gateway)).map(|(group, _)| *group).collect()
+        self.groups
+            .iter()
+            .filter(|(_, known)| known.locations.contains_key(&gateway))
+            .map(|(group, _)| *group)
+            .collect()
     }
 
     /// Records that a join proxy is alive.
     pub fn hears(&mut self, now: Duration, from: GatewayId) {
-        self.heard.insert(from, now);
+        self.last_heard.insert(from, now);
     }
 
     /// Sets a group's count at one gateway. A different count is a numbered change.
     fn set(&mut self, group: GroupAddress, at: GatewayId, count: Count) {
         let known = self.groups.entry(group).or_default();
-        let before = if count == Count::NONE { known.at.remove(&at) } else { known.at.insert(at, count) };
+        let before = if count == Count::NONE { known.locations.remove(&at) } else { known.locations.insert(at, count) };
         if before.unwrap_or_default() == count {
-            let is_just_created = known.changed == 0;
+            let is_just_created = known.last_change == 0;
             if is_just_created {
                 self.groups.remove(&group);
             }
             return;
         }
 
-        self.by_change.remove(&known.changed);
-        self.empty.remove(&known.changed);
+        self.by_change.remove(&known.last_change);
+        self.empty_groups.remove(&known.last_change);
         self.changes += 1;
-        known.changed = self.changes;
+        known.last_change = self.changes;
         self.by_change.insert(self.changes, group);
 
-        if known.at.is_empty() {
-            self.empty.insert(self.changes);
-            if self.empty.len() > MAX_EMPTY_GROUPS {
+        if known.locations.is_empty() {
+            self.empty_groups.insert(self.changes);
+            if self.empty_groups.len() > MAX_EMPTY_GROUPS {
                 self.drop_empty_groups();
             }
         }
@@ -222,7 +227,7 @@ impl RendezvousProxy {
     fn drop_empty_groups(&mut self) {
         // A gateway that lacks these removals needs the complete list.
         self.era = self.era.wrapping_add(1);
-        for change in std::mem::take(&mut self.empty) {
+        for change in std::mem::take(&mut self.empty_groups) {
             if let Some(group) = self.by_change.remove(&change) {
                 self.groups.remove(&group);
             }
@@ -236,6 +241,7 @@ impl RendezvousProxy {
 
     /// As [`news`](Self::news), with at most `most` groups. The caller asks again for the rest.
     pub(super) fn first_changes(&self, era: u64, seen: u64, most: usize) -> Option<MembershipDelta> {
+        // Numbers of another era mean nothing here, so that caller gets the complete list.
         let all = era != self.era;
         let from = if all { 0 } else { seen };
         if !all && from >= self.changes {
@@ -259,7 +265,7 @@ impl RendezvousProxy {
 
     /// The reported locations of a group's members.
     pub fn at(&self, group: GroupAddress) -> &MembersByGateway {
-        self.groups.get(&group).map_or(NOWHERE, |known| &known.at)
+        self.groups.get(&group).map_or(NOWHERE, |known| &known.locations)
     }
 
     /// The groups with changed locations after a change number.
@@ -280,7 +286,7 @@ impl RendezvousProxy {
     /// Drops the members of removed or silent gateways. A silent one that returns has to send a complete report.
     pub fn forget(&mut self, now: Duration, is_gateway: impl Fn(GatewayId) -> bool) {
         let gone: Vec<_> = self
-            .heard
+            .last_heard
             .extract_if(.., |gateway, heard_at| !is_gateway(*gateway) || *heard_at + FORGET_AFTER <= now)
             .collect();
         for (gateway, _) in gone {
@@ -376,7 +382,7 @@ mod tests {
             proxy.joined(seconds(0), GatewayId(1), false, [(many(port), members(1))]);
             proxy.joined(seconds(0), GatewayId(1), false, [(many(port), Count::NONE)]);
         }
-        assert_eq!((proxy.groups.len(), proxy.by_change.len(), proxy.empty.len()), (4, 4, 4));
+        assert_eq!((proxy.groups.len(), proxy.by_change.len(), proxy.empty_groups.len()), (4, 4, 4));
         assert!(proxy.news(9, 1).is_some_and(|news| news.all && news.groups.is_empty()));
         // In parts, each starting at the end of the previous one.
         proxy.joined(seconds(0), GatewayId(1), false, (1..=last).map(|port| (many(port), members(1))));

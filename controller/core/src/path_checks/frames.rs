@@ -33,6 +33,8 @@ pub(crate) const IPV6_CHECK_SOURCE: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 
 const TUNNEL_CHECK_NETWORK: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 1, 0, 0, 0, 0);
 /// IP protocol number of IP in IP.
 const IP_IN_IP: u8 = 4;
+/// The same for IPv6 in IPv4.
+const IPV6_IN_IP: u8 = twin::TUNNEL;
 /// The receive window in checks by TCP.
 const WINDOW: u16 = 64_240;
 /// Length of a UDP header, and of an ICMP header.
@@ -66,6 +68,7 @@ pub fn syn(from: Ipv4Addr, to: SocketAddrV4, nonce: u32, tunnel_to: Option<Ipv4A
 
 /// The reset that ends the half-open connection of such a SYN.
 pub fn reset(from: Ipv4Addr, to: SocketAddrV4, nonce: u32, tunnel_to: Option<Ipv4Addr>) -> Result<Outgoing, WireError> {
+    // The SYN has taken one sequence number.
     routed(from, segment(from, to, nonce.wrapping_add(1), Tcp::RST)?, tunnel_to)
 }
 
@@ -110,7 +113,7 @@ impl Ipv6Tunnel {
 
     fn segment(self, to: SocketAddrV6, sequence: u32, flags: u16) -> Result<Outgoing, WireError> {
         let packet = ipv6_segment(Ipv6::new(IPV6_CHECK_SOURCE, *to.ip(), TCP), to.port(), sequence, flags)?;
-        Ok(Outgoing::routed(&Ipv4::new(self.gateway, self.member, twin::TUNNEL).packet(&packet)?))
+        Ok(Outgoing::routed(&Ipv4::new(self.gateway, self.member, IPV6_IN_IP).packet(&packet)?))
     }
 }
 
@@ -142,11 +145,11 @@ impl ExpiringSyn {
         let syn = ipv6_segment(ip, group.port(), self.nonce, Tcp::SYN)?;
         let reset = ipv6_segment(ip, group.port(), self.nonce.wrapping_add(1), Tcp::RST)?;
 
-        let outer = Ipv4::new(self.from, gateway, twin::TUNNEL);
+        let outer = Ipv4::new(self.from, gateway, IPV6_IN_IP);
         Ok([Outgoing::routed(&outer.packet(&syn)?), Outgoing::routed(&outer.packet(&reset)?)])
     }
 
-    /// Whether an IPv6 packet is the SYN of such a check, or its reset.
+    /// Whether an IPv6 packet is the SYN of such a check, or its reset. Their source network shows that.
     pub fn is_part(packet: &[u8]) -> bool {
         Ipv6::parse(packet)
             .is_ok_and(|(ip, _)| ip.src.to_bits() >> u32::BITS == TUNNEL_CHECK_NETWORK.to_bits() >> u32::BITS)
@@ -159,14 +162,14 @@ impl ExpiringSyn {
         if !Self::is_part(packet) || !tcp.has(Tcp::SYN) {
             return None;
         }
-        // The lowest bits of the source.
+        // The sender's IPv4 address is in the lowest bits of the source.
         Some(Self { from: Ipv4Addr::from_bits(ip.src.to_bits() as u32), nonce: tcp.sequence })
     }
 }
 
 /// The source and the TCP header of an IPv4 packet's payload, if that answers a check over IPv6.
 fn tunnelled_answer(protocol: u8, payload: &[u8]) -> Option<(Ipv6Addr, Tcp)> {
-    if protocol != twin::TUNNEL {
+    if protocol != IPV6_IN_IP {
         return None;
     }
     let (header, segment) = Ipv6::parse(payload).ok()?;
@@ -288,6 +291,7 @@ impl<'a> CheckReply<'a> {
         }
 
         let ports = Ports::of(packet.payload)?;
+        // Only a sweep is sent from one of the gateway's addresses to the same one.
         if packet.header.src == packet.header.dst && ports.src == CHECK_PORT {
             return Some(Self::Swept);
         }

@@ -41,6 +41,8 @@ use dmux_wire::splitmix::mix;
 
 /// Unanswered checks after which a target has failed.
 const CHECKS_PER_SERIES: u32 = 4;
+/// The number of checks after which the first self-test is sent.
+const CHECKS_BEFORE_SELF_TEST: u32 = 2;
 /// Duration of a series on a path without delay: in general, and after an error from the target's address.
 const PATIENCE: Duration = Duration::from_millis(280);
 const PATIENCE_AFTER_ERROR: Duration = Duration::from_millis(60);
@@ -65,9 +67,10 @@ const SERIES_QUEUE: usize = 0;
 const ROUTINE_QUEUE: usize = 1;
 /// Mean time between two checks of all series: 500 a second.
 const SERIES_SPACING: Duration = Duration::from_millis(2);
-/// The lower 24 bits of a nonce are random, and identify its target. The upper 8 number the target's series, so adding
-/// `TARGET_BITS + 1` gives the next nonce.
-const TARGET_BITS: u32 = (1 << 24) - 1;
+/// The lower 24 bits of a nonce are random, and identify its target. The upper 8 number the target's series.
+const TARGET_MASK: u32 = (1 << 24) - 1;
+/// The difference between the nonces of two successive series of a target.
+const NONCE_STEP: u32 = TARGET_MASK + 1;
 /// Checks of a queue that may be sent together.
 const BURST: u32 = 50;
 
@@ -113,7 +116,7 @@ pub struct CheckPolicy {
 enum State {
     /// The next routine check begins a series.
     Up,
-    /// A series is under way, of which `sent` checks have left.
+    /// A series is under way, of which `sent` checks have left. With 0, it has not begun and has no nonce yet.
     Checking { cause: Suspicion, sent: u32 },
     /// The series waits for the self-test with this nonce.
     SelfTest { cause: Suspicion, sent: u32, nonce: u32 },
@@ -133,7 +136,7 @@ impl State {
 enum Purpose {
     Series,
     /// All checks of a failed target. Their answer shows no round trip.
-    Return,
+    Recovery,
 }
 
 #[derive(Debug)]
@@ -143,10 +146,12 @@ struct Target {
     due: Duration,
     /// The nonce of the latest checks.
     nonce: u32,
+    /// The recent nonces without an answer, each with the time of its first use.
     unanswered: Attempts<Purpose>,
     /// Start of the last series.
     series_start: Duration,
     response_time: ResponseTime,
+    /// It has answered a check at some time, so it supports them.
     has_answered: bool,
     /// Time of its last answer to a check or to a client.
     seen_at: Option<Duration>,
@@ -156,24 +161,26 @@ struct Target {
     next_series: Duration,
     /// Until then, errors count only as much as silence.
     doubts_errors_until: Duration,
+    /// It can fail even if it has never answered.
     must_answer: bool,
 }
 
 impl Target {
-    fn take_next_nonce(&mut self, now: Duration, purpose: Purpose) {
-        self.nonce = self.nonce.wrapping_add(TARGET_BITS + 1);
+    fn advance_nonce(&mut self, now: Duration, purpose: Purpose) {
+        self.nonce = self.nonce.wrapping_add(NONCE_STEP);
         self.unanswered.add(now, self.nonce.into(), purpose);
     }
 
-    /// Adds a measured round trip. Returns whether it is about the known one.
-    fn measure(&mut self, now: Duration, measured: Duration) -> bool {
+    /// Adds a measured round trip. Returns whether it confirms the known one: neither is much more than twice
+    /// the other.
+    fn record_round_trip(&mut self, now: Duration, measured: Duration) -> bool {
         let before = self.response_time.mean().unwrap_or_default();
         self.response_time.add_round_trip(now, measured);
         measured.abs_diff(before) <= measured.min(before) + JITTER
     }
 
     /// Time between two checks of a series.
-    fn pause(&self, now: Duration, cause: Suspicion) -> Duration {
+    fn check_interval(&self, now: Duration, cause: Suspicion) -> Duration {
         let patience = if cause == Suspicion::Error { PATIENCE_AFTER_ERROR } else { PATIENCE };
         let margin = if self.response_time.mean().is_some() { self.response_time.margin(now) } else { FIRST_MARGIN };
         (patience + margin) / CHECKS_PER_SERIES
@@ -185,7 +192,7 @@ impl Target {
 pub struct PathChecks<K> {
     policy: CheckPolicy,
     targets: BTreeMap<K, Target>,
-    /// The targets by the [`TARGET_BITS`] of their nonces.
+    /// The targets by the part of their nonces in [`TARGET_MASK`].
     by_nonce: BTreeMap<u32, K>,
     /// The targets by the time of their next step: in [`SERIES_QUEUE`] and in [`ROUTINE_QUEUE`], each with its rate
     /// limit.
@@ -196,8 +203,7 @@ pub struct PathChecks<K> {
     changed: BTreeSet<K>,
     /// Secret, so that only a target and the path to it know its nonce.
     seed: u64,
-    /// The number of nonces drawn.
-    nonces: u64,
+    nonces_drawn: u64,
 }
 
 impl<K: Ord + Copy> PathChecks<K> {
@@ -212,7 +218,7 @@ impl<K: Ord + Copy> PathChecks<K> {
             failed: BTreeSet::new(),
             changed: BTreeSet::new(),
             seed,
-            nonces: 0,
+            nonces_drawn: 0,
         }
     }
 
@@ -237,7 +243,7 @@ impl<K: Ord + Copy> PathChecks<K> {
             must_answer: self.policy.must_answer,
         };
         self.queues[ROUTINE_QUEUE].insert((now, key));
-        self.by_nonce.insert(nonce & TARGET_BITS, key);
+        self.by_nonce.insert(nonce & TARGET_MASK, key);
         self.targets.insert(key, target);
     }
 
@@ -261,7 +267,7 @@ impl<K: Ord + Copy> PathChecks<K> {
     pub fn remove(&mut self, key: &K) {
         if let Some(target) = self.targets.remove(key) {
             self.queues[target.state.queue()].remove(&(target.due, *key));
-            self.by_nonce.remove(&(target.nonce & TARGET_BITS));
+            self.by_nonce.remove(&(target.nonce & TARGET_MASK));
             self.failed.remove(key);
         }
     }
@@ -297,19 +303,19 @@ impl<K: Ord + Copy> PathChecks<K> {
         self.owner_of(nonce).filter(|key| self.targets.get(key).is_some_and(|target| target.nonce == nonce))
     }
 
-    /// The nonces of a target's latest checks and of those before, if the check that was due last repeats an unanswered
-    /// one.
+    /// The nonces of a target's current series and of the one before. `None` unless a check has gone unanswered: that
+    /// is, while the target is up, and until the second check of a series.
     pub fn repeated_nonces(&self, key: &K) -> Option<[u32; 2]> {
         let target = self.targets.get(key)?;
         match target.state {
             State::Up | State::Checking { sent: 0 | 1, .. } => None,
-            _ => Some([target.nonce, target.nonce.wrapping_sub(TARGET_BITS + 1)]),
+            _ => Some([target.nonce, target.nonce.wrapping_sub(NONCE_STEP)]),
         }
     }
 
     /// The target of any series with this nonce.
     pub fn owner_of(&self, nonce: u32) -> Option<K> {
-        self.by_nonce.get(&(nonce & TARGET_BITS)).copied()
+        self.by_nonce.get(&(nonce & TARGET_MASK)).copied()
     }
 
     /// Starts a series, unless one is under way. An error restarts a series that began for silence, with less patience.
@@ -322,6 +328,7 @@ impl<K: Ord + Copy> PathChecks<K> {
                 self.set_state(key, State::Checking { cause, sent: 0 }, due);
             }
             State::Checking { cause: Suspicion::Silence, sent } if cause == Suspicion::Error => {
+                // A series that has not begun keeps its time, which respects `SERIES_INTERVAL`.
                 let due = if sent == 0 { target.due } else { now };
                 self.set_state(key, State::Checking { cause, sent: 0 }, due);
             }
@@ -333,11 +340,13 @@ impl<K: Ord + Copy> PathChecks<K> {
     pub fn on_answer(&mut self, now: Duration, nonce: u32) -> bool {
         let Some(key) = self.owner_of(nonce) else { return false };
         let Some(target) = self.targets.get_mut(&key) else { return false };
-        // All checks of a series have one nonce, and only their first answer counts.
+        // All checks of a series have one nonce, and only their first answer counts. Further answers in the latest
+        // series are valid, but change nothing.
         let Some(check) = target.unanswered.take(nonce.into()) else { return target.nonce == nonce };
 
-        let is_rtt_known = check.what == Purpose::Series && target.measure(now, now.saturating_sub(check.sent_at));
-        self.answered(now, key, is_rtt_known);
+        let is_rtt_confirmed =
+            check.what == Purpose::Series && target.record_round_trip(now, now.saturating_sub(check.sent_at));
+        self.mark_up(now, key, is_rtt_confirmed);
         true
     }
 
@@ -345,12 +354,14 @@ impl<K: Ord + Copy> PathChecks<K> {
     pub fn on_unnumbered_answer(&mut self, now: Duration, key: K) {
         let Some(target) = self.targets.get_mut(&key) else { return };
         let waited = now.saturating_sub(target.series_start);
-        let is_rtt_known = match target.state {
+        let is_rtt_confirmed = match target.state {
             State::Up | State::Checking { sent: 0, .. } => return,
             State::Down { .. } if waited > MAX_UNNUMBERED_WAIT => false,
-            State::Checking { .. } | State::SelfTest { .. } | State::Down { .. } => target.measure(now, waited),
+            State::Checking { .. } | State::SelfTest { .. } | State::Down { .. } => {
+                target.record_round_trip(now, waited)
+            }
         };
-        self.answered(now, key, is_rtt_known);
+        self.mark_up(now, key, is_rtt_confirmed);
     }
 
     /// Notes that a target answers its clients. That refutes silence, but no error, which may be newer.
@@ -369,8 +380,8 @@ impl<K: Ord + Copy> PathChecks<K> {
         }
     }
 
-    /// Marks a target as up. Unless its round trip is known, it is soon checked again, to measure that.
-    fn answered(&mut self, now: Duration, key: K, is_rtt_known: bool) {
+    /// Marks a target as up. Unless the answer has confirmed its round trip, it is soon checked again, to measure that.
+    fn mark_up(&mut self, now: Duration, key: K, is_rtt_confirmed: bool) {
         let Some(target) = self.targets.get_mut(&key) else { return };
         target.has_answered = true;
         target.seen_at = Some(now);
@@ -379,11 +390,12 @@ impl<K: Ord + Copy> PathChecks<K> {
             // The answer is older than the suspicion.
             State::Checking { sent: 0, .. } => return,
             State::Checking { cause: Suspicion::Error, .. } | State::SelfTest { cause: Suspicion::Error, .. } => {
+                // The target answers in spite of the error, so that may have been forged.
                 target.doubts_errors_until = now + DOUBT_ERRORS_FOR;
             }
             _ => {}
         }
-        let next_check = if is_rtt_known { target.routine } else { RECHECK_INTERVAL };
+        let next_check = if is_rtt_confirmed { target.routine } else { RECHECK_INTERVAL };
         self.set_state(key, State::Up, now + next_check);
     }
 
@@ -399,12 +411,13 @@ impl<K: Ord + Copy> PathChecks<K> {
     pub fn on_self_test(&mut self, now: Duration, nonce: u32) {
         let mut waiting = Vec::new();
         for &(due, key) in &self.queues[SERIES_QUEUE] {
-            if now < due
+            let is_in_time = now < due;
+            if is_in_time
                 && let Some(target) = self.targets.get(&key)
                 && let State::SelfTest { cause, sent, nonce: awaited } = target.state
                 && awaited == nonce
             {
-                waiting.push((key, cause, sent, target.pause(now, cause)));
+                waiting.push((key, cause, sent, target.check_interval(now, cause)));
             }
         }
 
@@ -444,8 +457,8 @@ impl<K: Ord + Copy> PathChecks<K> {
         }
 
         frames.extend(self_test.map(Outbound::SelfTest));
-        let next = |queue: usize| self.queues[queue].first().map(|(due, _)| self.available_at(queue).max(*due));
-        (frames, [SERIES_QUEUE, ROUTINE_QUEUE].into_iter().filter_map(next).min())
+        let next_step = |queue: usize| self.queues[queue].first().map(|(due, _)| self.available_at(queue).max(*due));
+        (frames, [SERIES_QUEUE, ROUTINE_QUEUE].into_iter().filter_map(next_step).min())
     }
 
     /// Advances a target that is due. Returns the nonce if it gets a check. All targets of one tick share `self_test`.
@@ -462,6 +475,7 @@ impl<K: Ord + Copy> PathChecks<K> {
             }
         };
 
+        // Silence is no failure of a target that may not support checks. It is only checked more rarely.
         let may_lack_support = !target.must_answer && !target.has_answered;
         if sent == CHECKS_PER_SERIES && may_lack_support {
             target.next_series = now + UNSUPPORTED_INTERVAL;
@@ -469,15 +483,16 @@ impl<K: Ord + Copy> PathChecks<K> {
             return None;
         }
 
-        let pause = target.pause(now, cause);
+        let pause = target.check_interval(now, cause);
         if sent == 0 {
-            target.take_next_nonce(now, Purpose::Series);
+            target.advance_nonce(now, Purpose::Series);
             target.series_start = now;
             target.next_series = now + SERIES_INTERVAL;
         }
 
         // One self-test follows the second check, and another one precedes the verdict.
-        let needs_self_test = sent == 1 || sent == CHECKS_PER_SERIES;
+        let is_verdict_due = sent == CHECKS_PER_SERIES;
+        let needs_self_test = is_verdict_due || sent + 1 == CHECKS_BEFORE_SELF_TEST;
         let (check, sent) = if sent < CHECKS_PER_SERIES { (Some(target.nonce), sent + 1) } else { (None, sent) };
         if needs_self_test {
             let nonce = *self_test.get_or_insert_with(|| self.new_nonce());
@@ -490,7 +505,7 @@ impl<K: Ord + Copy> PathChecks<K> {
 
     fn fail(&mut self, now: Duration, key: K, failure: Failure) {
         if let Some(target) = self.targets.get_mut(&key) {
-            target.take_next_nonce(now, Purpose::Return);
+            target.advance_nonce(now, Purpose::Recovery);
         }
         self.set_state(key, State::Down { failure, since: now }, now + RECHECK_INTERVAL);
     }
@@ -510,13 +525,13 @@ impl<K: Ord + Copy> PathChecks<K> {
         }
     }
 
-    /// A random nonce whose [`TARGET_BITS`] no target has.
+    /// A random nonce whose part in [`TARGET_MASK`] no target has.
     fn new_nonce(&mut self) -> u32 {
         loop {
-            self.nonces += 1;
+            self.nonces_drawn += 1;
             // The lower half of a mixed number.
-            let nonce = mix(self.seed ^ mix(self.nonces)) as u32;
-            if !self.by_nonce.contains_key(&(nonce & TARGET_BITS)) {
+            let nonce = mix(self.seed ^ mix(self.nonces_drawn)) as u32;
+            if !self.by_nonce.contains_key(&(nonce & TARGET_MASK)) {
                 return nonce;
             }
         }

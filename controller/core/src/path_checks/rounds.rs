@@ -112,9 +112,11 @@ impl Rounds {
                 }
             }
             self.next_burst = now + BURST_PAUSE.min(interval);
+            // A round ends an interval after its last burst, so that every check has that time for its answer.
             self.next_round = now + interval;
         }
-        (checks, if self.unsent.is_empty() { self.next_round } else { self.next_burst })
+        let next_call = if self.unsent.is_empty() { self.next_round } else { self.next_burst };
+        (checks, next_call)
     }
 
     /// Forgets the pending checks, because this gateway cannot receive their answers.

@@ -42,7 +42,8 @@ impl Traffic {
         for (key, packets) in &reading {
             let before = self.last.get(key).copied().unwrap_or_default();
             if packets.sent != before.sent {
-                used.push((*key, packets.returned != before.returned));
+                let has_returned_any = packets.returned != before.returned;
+                used.push((*key, has_returned_any));
             }
         }
 

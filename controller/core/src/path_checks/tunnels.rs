@@ -130,6 +130,7 @@ impl TunnelChecks {
                 Checked { nonce: self.seed as u32, answered_at: None, liveness: Liveness::new(PATIENCE) }
             });
             if has_other_cause(tunnel) {
+                // This forgets the silence so far.
                 checked.liveness.suspend();
             }
             if checked.answered_at.is_none_or(|at| now >= at + CHECK_INTERVAL) {

@@ -28,7 +28,7 @@ pub(super) struct Renewal {
     pub share: Share,
     /// What the server has reported, and what the gateway has found.
     pub flags: MemberFlags,
-    /// Its flows move to other members while checks fail, and while it is silent.
+    /// Its flows move to other members while checks fail, and while it is silent. That is called *shedding*.
     pub closes_on_failure: bool,
     /// It was started with `--on-failure close`, so its flows at other gateways do not wait for this one.
     pub never_waits: bool,
@@ -91,22 +91,23 @@ impl Renewal {
 
     /// Follows a further report of the server.
     pub fn update(&mut self, report: ServerReport, transport: Transport) {
-        let is_known = self.state.is_some();
+        let has_joined_before = self.state.is_some();
         self.flags.is_silent = false;
         self.flags.has_moved = report.has_moved;
         // A fallback request, or that of a server that has moved to another gateway, only renews the lease.
-        if is_known && (report.is_standby || report.has_moved) {
+        if has_joined_before && (report.is_standby || report.has_moved) {
             return;
         }
 
         self.flags.is_stopping = report.is_stopping;
         // A server that stops also reports failing checks, so that gateways of earlier releases avoid it. That is no
         // real failure, so the rest of its report is ignored.
-        if is_known && report.is_stopping {
+        if has_joined_before && report.is_stopping {
             return;
         }
 
-        let has_translated_flows = self.flags.was_translated || (is_known && !self.share.direct);
+        // A member that changes from SNAT to DSR keeps the flows that it has from before.
+        let has_translated_flows = self.flags.was_translated || (has_joined_before && !self.share.direct);
         self.flags.was_translated = report.share.direct && has_translated_flows;
         self.flags.is_failing = report.is_failing && !report.is_stopping;
         self.share = Share { weight: report.share.weight.max(1), silent: false, ..report.share };

@@ -38,7 +38,7 @@ pub(super) struct Outage {
     exceeds_tcp_patience: bool,
     /// It has lasted for [`RESTART_PATIENCE`].
     exceeds_restart_patience: bool,
-    /// The live members of these groups at all other gateways, shortly before it began.
+    /// For each group of `last_counts`, the live members at all other gateways shortly before the outage began.
     pub(super) members_elsewhere: BTreeMap<GroupAddress, u32>,
     /// The counts of TCP groups when it began. A gateway that is cut off itself loses all reports.
     last_counts: BTreeMap<GroupAddress, Count>,
@@ -61,6 +61,7 @@ impl RemoteMembers {
         contacts: &BTreeMap<GatewayId, Contact>,
         unreachable: &BTreeSet<GatewayId>,
     ) {
+        // The outages of the gateways that answer again end, and are dropped when nothing waits for them.
         for (_, outage) in self.outages.iter_mut().filter(|(gateway, _)| !unreachable.contains(gateway)) {
             outage.ended.get_or_insert(now);
         }
@@ -104,6 +105,7 @@ impl RemoteMembers {
     /// Adds the gateways in an outage to a group's locations, and marks those for which flows wait no longer.
     pub(super) fn apply_outages(&self, group: GroupAddress, locations: &mut MembersByGateway) {
         for (&gateway, outage) in &self.outages {
+            // If the reports lack the gateway, its members stay as silent ones, which keep their flows.
             if let Some(&last) = outage.last_counts.get(&group) {
                 locations.entry(gateway).or_insert(silenced(last));
             }
@@ -120,6 +122,7 @@ impl RemoteMembers {
 
     fn begin_outage(&mut self, now: Duration, gateway: GatewayId) -> Outage {
         let last_counts = self.tcp_counts_at(gateway);
+        // Servers may have moved before the probes noticed the failure. They must count as arrivals, too.
         let recent = self.recent_joins.gained_elsewhere(now, gateway);
 
         let mut members_elsewhere = BTreeMap::new();
