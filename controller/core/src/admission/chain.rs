@@ -41,6 +41,8 @@ use crate::model::{Fingerprint, GroupAddress, MAX_ROUTER_CHAIN, MAX_ROUTER_NAME}
 pub const MAX_CHAIN: usize = MAX_ROUTER_CHAIN;
 /// Maximum number of trusted authorities, because each chain is verified against all of them.
 pub const MAX_AUTHORITIES: usize = 16;
+/// Maximum length in bytes of a text of webpki in an error.
+const MAX_ERROR_TEXT: usize = 120;
 /// Prefix of a provider's URI name. The provider's number follows.
 pub const PROVIDER_URN: &str = "urn:dmux:provider:";
 /// Prefix of an endpoint's URI name. The MAC address follows ([`endpoint_urn`]).
@@ -307,22 +309,26 @@ impl Authorities {
 
         // webpki does not check the expiry of trust anchors.
         let now = unix.as_secs();
-        let valid: Vec<_> = self.anchors.iter().filter(|a| now <= a.not_after).map(|a| a.trust.clone()).collect();
+        let unexpired_anchors: Vec<_> =
+            self.anchors.iter().filter(|a| now <= a.not_after).map(|a| a.trust.clone()).collect();
         let leaf = CertificateDer::from(leaf.as_slice());
         let issuers: Vec<_> = issuers.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
         let end_entity = EndEntityCert::try_from(&leaf).map_err(|e| match e {
             webpki::Error::CaUsedAsEndEntity => invalid(&e),
             _ => ChainError::Unreadable(1),
         })?;
+        // Revocations are in the replicated state, and the callers check them.
+        let revocation_lists = None;
+        let further_check = None;
         let path = end_entity
             .verify_for_usage(
                 &[webpki::ring::ED25519],
-                &valid,
+                &unexpired_anchors,
                 &issuers,
                 UnixTime::since_unix_epoch(unix),
                 KeyUsage::client_auth(),
-                None,
-                None,
+                revocation_lists,
+                further_check,
             )
             .map_err(|e| chain_error(&e))?;
 
@@ -336,6 +342,7 @@ impl Authorities {
             .find(|a| a.trust.subject_public_key_info == path.anchor().subject_public_key_info)
             .ok_or(ChainError::UnknownAuthority)?;
 
+        // The numbers are positions in the chain, from 1, for the errors.
         let leaf = Certificate::read(&leaf, 1)?;
         let top = Certificate::read(&top, chain.len())?;
         let mut not_after = anchor.not_after.min(leaf.not_after);
@@ -411,7 +418,7 @@ fn invalid(error: &webpki::Error) -> ChainError {
             "a signature does not verify; a certificate was damaged, or comes from another authority of the same name"
                 .into()
         }
-        other => truncate(&other.to_string(), 120).to_owned(),
+        other => truncate(&other.to_string(), MAX_ERROR_TEXT).to_owned(),
     };
     ChainError::Invalid(text)
 }

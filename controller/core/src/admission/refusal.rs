@@ -70,11 +70,13 @@ impl Refused {
             R::NoRoom { fits, retry_at, .. } | R::NoRoomOnUplink { fits, retry_at } => {
                 Self { fits: *fits, retry_after: retry_at.map_or(Duration::ZERO, time_until), ..new(C::NoRoom) }
             }
+            // Too many numbers of removed metalinks are in quarantine.
             R::MlisRest { retry_at } => Self { retry_after: time_until(*retry_at), ..new(C::Busy) },
             // This code makes an endpoint give up its metalink at once. After any other, it would use the metalink
             // until its lease ends.
             R::NoSuchMetalink | R::LeaseEnded { .. } | R::NoLongerAdmitted => new(C::NoSuchMetalink),
             R::NotProgrammed(_) => Self { retry_after: RETRY_AFTER, ..new(C::NotProgrammed) },
+            // The lease is not renewed, because a long-term claim needs the capacity.
             R::Yields { until: end } => Self { retry_after: time_until(*end), ..new(C::Yields) },
             _ => Self::retry(C::ClusterUnavailable, why.to_string()),
         }

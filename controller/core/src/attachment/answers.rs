@@ -40,6 +40,7 @@ pub(super) struct Recipient {
 impl Recipient {
     /// A recipient with an unproven address. Its answer may be as long as its frame, so that nothing is amplified.
     pub(super) fn new(lan_port: LanPort, endpoint: Endpoint, punted: &PuntedFrame<'_>, nonce: u64) -> Self {
+        // Answers to requests use the VLAN of metalinks. Those of discovery return by the VLAN of the frame.
         let vlan = if punted.mli == CONTROL_MLI { Some(frames::provisioned(&lan_port)) } else { punted.vlan };
         // Request and answer have the same headers, so it is enough to compare what follows them.
         Self { lan_port, endpoint, vlan, mli: punted.mli, nonce, limit: punted.rest.len() }

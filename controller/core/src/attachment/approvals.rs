@@ -17,7 +17,7 @@
 //! ```
 //!
 //! Requests are stored by [`Owner`]. That is not the metanet's owner, but the holder of the metalink: gateway, endpoint
-//! and metanet.
+//! and metanet. The code calls it `holder`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -131,8 +131,8 @@ impl Entry {
         let stored_number = self.request.claim.request;
         if claim.request < stored_number {
             let text = format!("request {} is older than request {stored_number}", claim.request);
-            let fits = stored_number.saturating_add(1);
-            return Err(Refused { fits, ..Refused::new(RefusalCode::Replayed, text) });
+            let next_valid_number = stored_number.saturating_add(1);
+            return Err(Refused { fits: next_valid_number, ..Refused::new(RefusalCode::Replayed, text) });
         }
 
         let is_repetition = claim.request == stored_number;
@@ -168,9 +168,9 @@ impl ApprovalRequests {
     /// Adds a request, or recognises its repetition. Returns the effects that inform the metanet owner. Unless this
     /// fails, the caller tells the endpoint that the request is pending.
     pub(super) fn submit(&mut self, now: Duration, claim: Claim, name: String) -> Result<Vec<Effect>, Refused> {
-        let owner = claim.owner();
+        let holder = claim.owner();
         let mut effects = Vec::new();
-        if let Some(entry) = self.entries.get(&owner) {
+        if let Some(entry) = self.entries.get(&holder) {
             if !entry.is_replaced_by(now, &claim)? {
                 return Ok(effects);
             }
@@ -179,8 +179,8 @@ impl ApprovalRequests {
             }
         }
 
-        self.forget(&owner);
-        if !self.has_room_for(&owner) {
+        self.forget(&holder);
+        if !self.has_room_for(&holder) {
             let text = "too many requests wait for the metanet owner; try again later";
             return Err(Refused { retry_after: REFUSAL_TTL, ..Refused::new(RefusalCode::Limit, text) });
         }
@@ -188,76 +188,76 @@ impl ApprovalRequests {
         self.last_id += 1;
         let request = ApprovalRequest { id: ApprovalRequestId(self.last_id), claim, name };
         effects.push(Effect::Ask(request.clone()));
-        self.insert(owner, Entry { request, asked_at: now, until: now + APPROVAL_TIMEOUT, state: State::Asked });
+        self.insert(holder, Entry { request, asked_at: now, until: now + APPROVAL_TIMEOUT, state: State::Asked });
         Ok(effects)
     }
 
-    fn has_room_for(&self, owner: &Owner) -> bool {
-        let of_metanet = self.of_metanet.get(&owner.metanet).copied().unwrap_or(0);
-        let from_endpoint_on = self.entries.range(first_of_endpoint(owner)..);
-        let of_endpoint = from_endpoint_on.take_while(|(other, _)| other.endpoint == owner.endpoint).count();
+    fn has_room_for(&self, holder: &Owner) -> bool {
+        let of_metanet = self.of_metanet.get(&holder.metanet).copied().unwrap_or(0);
+        let from_endpoint_on = self.entries.range(first_of_endpoint(holder)..);
+        let of_endpoint = from_endpoint_on.take_while(|(other, _)| other.endpoint == holder.endpoint).count();
 
         self.entries.len() < MAX_APPROVAL_REQUESTS
             && of_metanet < MAX_APPROVAL_REQUESTS_PER_METANET
             && of_endpoint < MAX_APPROVAL_REQUESTS_PER_ENDPOINT
     }
 
-    fn insert(&mut self, owner: Owner, entry: Entry) {
-        self.holder_by_id.insert(entry.request.id, owner);
-        *self.of_metanet.entry(owner.metanet).or_default() += 1;
-        self.by_deadline.insert((entry.until, owner));
-        self.entries.insert(owner, entry);
+    fn insert(&mut self, holder: Owner, entry: Entry) {
+        self.holder_by_id.insert(entry.request.id, holder);
+        *self.of_metanet.entry(holder.metanet).or_default() += 1;
+        self.by_deadline.insert((entry.until, holder));
+        self.entries.insert(holder, entry);
     }
 
     /// Removes and returns a request, whatever its state.
-    pub(super) fn forget(&mut self, owner: &Owner) -> Option<ApprovalRequest> {
-        let Entry { request, until, .. } = self.entries.remove(owner)?;
+    pub(super) fn forget(&mut self, holder: &Owner) -> Option<ApprovalRequest> {
+        let Entry { request, until, .. } = self.entries.remove(holder)?;
         self.holder_by_id.remove(&request.id);
-        self.by_deadline.remove(&(until, *owner));
-        if let Some(count) = self.of_metanet.get_mut(&owner.metanet) {
+        self.by_deadline.remove(&(until, *holder));
+        if let Some(count) = self.of_metanet.get_mut(&holder.metanet) {
             *count -= 1;
             if *count == 0 {
-                self.of_metanet.remove(&owner.metanet);
+                self.of_metanet.remove(&holder.metanet);
             }
         }
         Some(request)
     }
 
     /// Removes and returns the request after its claim has succeeded.
-    pub(super) fn granted(&mut self, owner: &Owner) -> Option<ApprovalRequest> {
-        self.forget(owner)
+    pub(super) fn remove_granted(&mut self, holder: &Owner) -> Option<ApprovalRequest> {
+        self.forget(holder)
     }
 
     /// Marks the request as refused after its claim has failed, and returns it.
-    pub(super) fn failed(&mut self, now: Duration, owner: &Owner, refusal: Refused) -> Option<ApprovalRequest> {
-        self.set_state(now, owner, State::Refused(refusal));
-        self.entries.get(owner).map(|entry| entry.request.clone())
+    pub(super) fn mark_failed(&mut self, now: Duration, holder: &Owner, refusal: Refused) -> Option<ApprovalRequest> {
+        self.set_state(now, holder, State::Refused(refusal));
+        self.entries.get(holder).map(|entry| entry.request.clone())
     }
 
     /// Changes the state of a request. The new state lasts for [`REFUSAL_TTL`].
-    fn set_state(&mut self, now: Duration, owner: &Owner, state: State) {
-        let Some(entry) = self.entries.get_mut(owner) else { return };
-        self.by_deadline.remove(&(entry.until, *owner));
+    fn set_state(&mut self, now: Duration, holder: &Owner, state: State) {
+        let Some(entry) = self.entries.get_mut(holder) else { return };
+        self.by_deadline.remove(&(entry.until, *holder));
         entry.until = now + REFUSAL_TTL;
         entry.state = state;
-        self.by_deadline.insert((entry.until, *owner));
+        self.by_deadline.insert((entry.until, *holder));
     }
 
     /// Refuses and returns requests without a decision in time, and removes old refusals.
     pub(super) fn expire(&mut self, now: Duration) -> Vec<ApprovalRequest> {
         let mut undecided = Vec::new();
-        while let Some(&(until, owner)) = self.by_deadline.first()
+        while let Some(&(until, holder)) = self.by_deadline.first()
             && until <= now
         {
-            match self.entries.get(&owner) {
+            match self.entries.get(&holder) {
                 Some(Entry { request, state: State::Asked, .. }) => {
                     undecided.push(request.clone());
                     let text = "the metanet owner has not decided in time; try again later";
                     let refusal = Refused { retry_after: REFUSAL_TTL, ..Refused::new(RefusalCode::NotAdmitted, text) };
-                    self.set_state(now, &owner, State::Refused(refusal));
+                    self.set_state(now, &holder, State::Refused(refusal));
                 }
                 _ => {
-                    self.forget(&owner);
+                    self.forget(&holder);
                 }
             }
         }
@@ -271,9 +271,9 @@ impl ApprovalRequests {
 }
 
 /// The lowest key of `entries` that has the same endpoint.
-fn first_of_endpoint(owner: &Owner) -> Owner {
+fn first_of_endpoint(holder: &Owner) -> Owner {
     let metanet = Destination { protocol: dmux_wire::ProtocolId(0), provider: dmux_wire::ProviderId(0) };
-    Owner { metanet, ..*owner }
+    Owner { metanet, ..*holder }
 }
 
 impl Attachments {
@@ -294,9 +294,9 @@ impl Attachments {
         mine: impl Fn(Destination) -> bool,
         verdict: Verdict,
     ) -> Result<Vec<Effect>, DecisionError> {
-        let owner = *self.approvals.holder_by_id.get(&id).ok_or(DecisionError::NoSuchWish)?;
-        let entry = self.approvals.entries.get(&owner).ok_or(DecisionError::NoSuchWish)?;
-        if !matches!(entry.state, State::Asked) || !mine(owner.metanet) {
+        let holder = *self.approvals.holder_by_id.get(&id).ok_or(DecisionError::NoSuchWish)?;
+        let entry = self.approvals.entries.get(&holder).ok_or(DecisionError::NoSuchWish)?;
+        if !matches!(entry.state, State::Asked) || !mine(holder.metanet) {
             return Err(DecisionError::NoSuchWish);
         }
 
@@ -304,18 +304,18 @@ impl Attachments {
         match verdict {
             Verdict::Refuse { text, retry_after } => {
                 let refusal = Refused { retry_after, ..Refused::new(RefusalCode::NotAdmitted, text) };
-                self.approvals.set_state(now.mono, &owner, State::Refused(refusal));
+                self.approvals.set_state(now.mono, &holder, State::Refused(refusal));
                 Ok(vec![Effect::Close(request, ApprovalOutcome::Refused)])
             }
             Verdict::Grant { rate, lease } => {
                 let pending = PendingRequest {
                     recipient: None,
-                    endpoint: owner.endpoint,
-                    subject: Subject::Metanet(owner.metanet),
-                    purpose: Purpose::Grant(owner),
+                    endpoint: holder.endpoint,
+                    subject: Subject::Metanet(holder.metanet),
+                    purpose: Purpose::Grant(holder),
                 };
                 let token = self.pending.begin(now.mono, pending).map_err(|_| DecisionError::Busy)?;
-                self.approvals.set_state(now.mono, &owner, State::Claimed);
+                self.approvals.set_state(now.mono, &holder, State::Claimed);
 
                 let claim = Claim { rate, lease, by_operator: true, ..request.claim };
                 let command = Command::ClaimMetalink { at: now.unix_ms(), claim };

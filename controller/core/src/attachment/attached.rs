@@ -75,7 +75,8 @@ impl AttachedEndpoints {
             }
             None => {
                 *self.at_port.entry(endpoint.port).or_default() += 1;
-                self.record_change(endpoint, true);
+                let is_attached = true;
+                self.record_change(endpoint, is_attached);
             }
         }
         self.by_deadline.insert((until, endpoint));
@@ -121,7 +122,8 @@ impl AttachedEndpoints {
                 self.at_port.remove(&endpoint.port);
             }
         }
-        self.record_change(*endpoint, false);
+        let is_attached = false;
+        self.record_change(*endpoint, is_attached);
     }
 
     /// The endpoints that have attached with a certificate.

@@ -39,7 +39,9 @@ impl Attachments {
     ) -> Result<Vec<Effect>, Dropped> {
         let metanet = destination(connect.metanet);
         let subject = Subject::Metanet(metanet);
-        if self.pending.redirect_answer(&recipient, subject, |pending| repeats(&connect, pending))? {
+        let is_pending = self.pending.redirect_answer(&recipient, subject, |pending| repeats(&connect, pending))?;
+        if is_pending {
+            // The outcome of the pending request answers this repetition.
             return Ok(Vec::new());
         }
 
@@ -47,8 +49,8 @@ impl Attachments {
             let text = "a rate of 0 bit/s carries nothing; release the metalink instead";
             return self.refuse(&recipient, Refused::new(RefusalCode::BadRate, text));
         }
-        if let Some(left) = self.metalink_left_behind(model, &recipient, &connect) {
-            return self.release_for_move(now, recipient, connect, left);
+        if let Some(at_old_port) = self.metalink_left_behind(model, &recipient, &connect) {
+            return self.release_for_move(now, recipient, connect, at_old_port);
         }
         self.claim(now, model, recipient, connect)
     }
@@ -62,6 +64,7 @@ impl Attachments {
         connect: Connect,
     ) -> Result<Vec<Effect>, Dropped> {
         let metanet = destination(connect.metanet);
+        // `Owner` is the holder of a metalink, not the metanet's owner.
         let owner = Owner { gateway: self.gateway, endpoint: recipient.endpoint, metanet };
         let existing = model.metalink_of(&owner);
         if let Some(metalink) = existing {
@@ -71,7 +74,8 @@ impl Attachments {
                 return self.renew(now, model, recipient, metalink.mli.0);
             }
             // This request has already led to the metalink, so the metanet owner need not decide.
-            if metalink.request == connect.request && now.unix_ms() < metalink.until {
+            let is_lease_running = now.unix_ms() < metalink.until;
+            if metalink.request == connect.request && is_lease_running {
                 let mut effects = self.await_provisioning(now, Some(recipient), metalink.clone())?;
                 if let Some(request) = self.approvals.forget(&owner) {
                     effects.push(Effect::Close(request, ApprovalOutcome::Withdrawn));
@@ -90,7 +94,7 @@ impl Attachments {
             by_operator: false,
             chain: self.attached.keys(&recipient.endpoint).to_vec(),
         };
-        let Some(known) = model.metanet(metanet) else {
+        let Some(settings) = model.metanet(metanet) else {
             return self.refuse(&recipient, Refused::by_cluster(now, &crate::model::Refusal::NoSuchMetanet));
         };
         if model.access_link(&claim.link).is_none() {
@@ -98,7 +102,8 @@ impl Attachments {
             return self.refuse(&recipient, Refused::new(RefusalCode::NoMetalinks, text));
         }
 
-        if known.admits(recipient.endpoint.mac).is_err() {
+        let needs_approval = settings.admits(recipient.endpoint.mac).is_err();
+        if needs_approval {
             // Reject a stale request before the metanet owner gets it, because the cluster would refuse the grant.
             let have = existing.map_or(0, |metalink| metalink.request);
             if claim.request <= have {
@@ -198,13 +203,13 @@ impl Attachments {
     fn on_grant_outcome(&mut self, now: Now, owner: &Owner, result: Result<Reply, Refused>) -> Option<Effect> {
         match result {
             Ok(Reply::Metalink { .. }) => {
-                let request = self.approvals.granted(owner)?;
+                let request = self.approvals.remove_granted(owner)?;
                 Some(Effect::Close(request, ApprovalOutcome::Granted))
             }
             Ok(_) => None,
             Err(refusal) => {
                 let outcome = ApprovalOutcome::Failed(refusal.text.clone());
-                let request = self.approvals.failed(now.mono, owner, refusal)?;
+                let request = self.approvals.mark_failed(now.mono, owner, refusal)?;
                 Some(Effect::Close(request, outcome))
             }
         }

@@ -84,7 +84,7 @@ impl Attachments {
         }
 
         let recipient = recipient.clone().with_proven_address();
-        if !self.attachments.admit(now.mono, recipient.endpoint.port, 1) {
+        if !self.attachment_limit.admit(now.mono, recipient.endpoint.port, 1) {
             return self.refuse(&recipient, Refused::busy());
         }
         let identity = match self.check_attach(now, model, &recipient, &body, attach) {
@@ -139,7 +139,7 @@ impl Attachments {
         if attach.chain.is_empty() {
             return Err(authentication_required());
         }
-        if !self.verifications.admit(now.mono, endpoint.port, 1) {
+        if !self.verification_limit.admit(now.mono, endpoint.port, 1) {
             return Err(Refused::busy());
         }
 
@@ -169,6 +169,7 @@ impl Attachments {
     pub(super) fn check_attached(&mut self, now: Now, model: &Model, recipient: &Recipient) -> Result<(), Refused> {
         let endpoint = recipient.endpoint;
         let requires_certificates = self.requires_certificates(model, recipient);
+        // The identity is itself optional: an endpoint may have attached without a certificate.
         let Some(identity) = self.attached.restart_idle_time(now.mono, &endpoint) else {
             let text = "the endpoint is not attached; discover and attach";
             return Err(Refused::new(RefusalCode::NotAttached, text));

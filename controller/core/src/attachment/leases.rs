@@ -54,10 +54,10 @@ impl Attachments {
         // A clock that was set back must not promise more than a lease.
         metalink.until = metalink.until.min(now.unix_ms().saturating_add(lease_ms));
         // The metanet's rules for admission may have changed since the metalink was granted.
-        let by_policy = PolicyEffect::at_next_renewal(model, &metalink);
+        let policy_effect = PolicyEffect::at_next_renewal(model, &metalink);
 
         if !self.has_quorum {
-            if by_policy == PolicyEffect::Ends {
+            if policy_effect == PolicyEffect::Ends {
                 let text = "the metanet no longer admits the endpoint automatically, so its lease is not extended";
                 return self.refuse(&recipient, Refused::new(RefusalCode::NotAdmitted, text));
             }
@@ -70,7 +70,7 @@ impl Attachments {
         let left_ms = metalink.until.saturating_sub(now.unix_ms());
         let is_fresh = left_ms > lease_ms - lease_ms / RENEWAL_AGE_DIVISOR;
         // A metalink yields when a long-term claim needs its capacity, and the cluster then refuses the renewal.
-        let is_unchanged = !metalink.yields && by_policy == PolicyEffect::Keeps;
+        let is_unchanged = !metalink.yields && policy_effect == PolicyEffect::Keeps;
         if is_fresh && is_unchanged {
             return Ok(self.send_connected(now, &recipient, &metalink));
         }

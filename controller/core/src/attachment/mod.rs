@@ -238,16 +238,19 @@ pub struct Attachments {
     pending: PendingTable,
     /// The requests that wait for a metanet owner.
     approvals: ApprovalRequests,
+    /// What each endpoint was last told about its metalinks.
     notified: NotifiedMetalinks,
+    /// Failed attempts to prove that an endpoint has moved to another port.
     wrong_guesses: WrongGuesses,
     /// The unused capacity that is lent to metalinks.
     loans: Arc<Loans>,
     // Rate limits: three by port, and one by endpoint.
-    discoveries: SourceLimiter<u16>,
-    attachments: SourceLimiter<u16>,
-    verifications: SourceLimiter<u16>,
-    requests: SourceLimiter<Endpoint>,
+    discovery_limit: SourceLimiter<u16>,
+    attachment_limit: SourceLimiter<u16>,
+    verification_limit: SourceLimiter<u16>,
+    request_limit: SourceLimiter<Endpoint>,
     counts: Counts,
+    /// The cluster can record renewals. Otherwise this gateway extends leases by itself.
     has_quorum: bool,
     /// End of the last lease that this gateway has extended without a quorum, ms since the Unix epoch.
     extended_until: u64,
@@ -267,10 +270,10 @@ impl Attachments {
             notified: NotifiedMetalinks::default(),
             wrong_guesses: WrongGuesses::default(),
             loans: Arc::default(),
-            discoveries: SourceLimiter::new(DISCOVERIES_PER_PORT, DISCOVERIES_PER_SECOND),
-            attachments: SourceLimiter::new(ATTACHMENTS_PER_PORT, ATTACHMENTS_PER_SECOND),
-            verifications: SourceLimiter::new(VERIFICATIONS_PER_PORT, VERIFICATIONS_PER_SECOND),
-            requests: SourceLimiter::new(REQUESTS_PER_ENDPOINT, REQUESTS_PER_SECOND),
+            discovery_limit: SourceLimiter::new(DISCOVERIES_PER_PORT, DISCOVERIES_PER_SECOND),
+            attachment_limit: SourceLimiter::new(ATTACHMENTS_PER_PORT, ATTACHMENTS_PER_SECOND),
+            verification_limit: SourceLimiter::new(VERIFICATIONS_PER_PORT, VERIFICATIONS_PER_SECOND),
+            request_limit: SourceLimiter::new(REQUESTS_PER_ENDPOINT, REQUESTS_PER_SECOND),
             counts: Counts::default(),
             has_quorum: true,
             extended_until: 0,
@@ -334,8 +337,8 @@ impl Attachments {
 
         // Limit the rate before the message is decoded, so that a flood costs no more than this.
         let admitted = match reason {
-            PuntReason::Discovery => self.discoveries.admit(now.mono, endpoint.port, 1),
-            _ => self.requests.admit(now.mono, endpoint, 1),
+            PuntReason::Discovery => self.discovery_limit.admit(now.mono, endpoint.port, 1),
+            _ => self.request_limit.admit(now.mono, endpoint, 1),
         };
         if !admitted {
             return Err(Dropped::Rate);

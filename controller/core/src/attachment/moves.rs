@@ -29,7 +29,7 @@ pub(super) struct WrongGuesses(BTreeMap<Mli, u8>);
 impl WrongGuesses {
     /// Whether `request` is the number that follows that of the metalink's claim. Any other number counts as a wrong
     /// guess.
-    fn accepts(&mut self, metalink: &Metalink, request: u64) -> bool {
+    fn check_and_count(&mut self, metalink: &Metalink, request: u64) -> bool {
         let wrong = self.0.entry(metalink.mli).or_default();
         if *wrong >= MAX_WRONG_GUESSES || metalink.request < MIN_SECRET_NUMBER {
             return false;
@@ -63,8 +63,9 @@ impl Attachments {
             let Some(metalink) = model.metalink_of(&owner) else { continue };
 
             // A link without certificates must not be a way to end the metalinks of a link that requires them.
-            let is_entitled = has_certificate || metalink.chain.is_empty();
-            if is_entitled && self.wrong_guesses.accepts(metalink, connect.request) {
+            let was_claimed_without_certificate = metalink.chain.is_empty();
+            let is_entitled = has_certificate || was_claimed_without_certificate;
+            if is_entitled && self.wrong_guesses.check_and_count(metalink, connect.request) {
                 return Some(metalink.id());
             }
         }

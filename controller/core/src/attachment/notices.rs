@@ -47,7 +47,7 @@ impl Attachments {
     pub fn replicated_changed(&mut self, now: Now, model: &Model) -> Vec<Effect> {
         let since = std::mem::replace(&mut self.notified.applied, model.applied());
         let touched = self.metalinks_changed_since(model, since);
-        touched.into_iter().filter_map(|mli| self.notice(now, model, mli)).collect()
+        touched.into_iter().filter_map(|mli| self.update_and_notify(now, model, mli)).collect()
     }
 
     /// This gateway's metalinks that may have changed after a log index.
@@ -75,11 +75,11 @@ impl Attachments {
     pub fn lend(&mut self, now: Now, model: &Model, loans: Arc<Loans>) -> Vec<Effect> {
         let before = std::mem::replace(&mut self.loans, loans.clone());
         let touched: BTreeSet<Mli> = before.keys().chain(loans.keys()).copied().collect();
-        touched.into_iter().filter_map(|mli| self.notice(now, model, mli)).collect()
+        touched.into_iter().filter_map(|mli| self.update_and_notify(now, model, mli)).collect()
     }
 
     /// Updates the stored state of a metalink. Returns a notice if its endpoint knows another state.
-    fn notice(&mut self, now: Now, model: &Model, mli: Mli) -> Option<Effect> {
+    fn update_and_notify(&mut self, now: Now, model: &Model, mli: Mli) -> Option<Effect> {
         let current = model.metalink(MetalinkId { gateway: self.gateway, mli });
         let before = if let Some(metalink) = current {
             let Metalink { endpoint, metanet, yields, .. } = *metalink;
@@ -96,7 +96,7 @@ impl Attachments {
         };
 
         // The endpoint itself has requested a change, and the answer contains the new state.
-        if self.pending.is_busy(before.endpoint, before.metanet, mli) {
+        if self.pending.has_request_for(before.endpoint, before.metanet, mli) {
             return None;
         }
 
@@ -116,7 +116,7 @@ impl Attachments {
     /// A notice without a change, which the endpoint answers with a renewal. `None` while it has a request under way.
     #[doc(hidden)]
     pub fn reminder(&self, now: Now, metalink: &Metalink) -> Option<Effect> {
-        if self.pending.is_busy(metalink.endpoint, metalink.metanet, metalink.mli) {
+        if self.pending.has_request_for(metalink.endpoint, metalink.metanet, metalink.mli) {
             return None;
         }
         let notice = Notice {
@@ -131,7 +131,9 @@ impl Attachments {
 
     fn send_notice(&self, endpoint: Endpoint, notice: Notice) -> Option<Effect> {
         let lan_port = self.ports.get(&endpoint.port)?;
-        let message = metalink::encode(0, &Kind::Notice(notice)).ok()?;
+        // A notice answers no request, so it has no nonce.
+        let nonce = 0;
+        let message = metalink::encode(nonce, &Kind::Notice(notice)).ok()?;
         let vlan = Some(frames::provisioned(lan_port));
         Some(Effect::Send(frames::outgoing(lan_port, endpoint.mac, vlan, CONTROL_MLI, &message)))
     }

@@ -96,7 +96,7 @@ impl PendingTable {
     }
 
     /// Whether a request for the endpoint's metalink is pending.
-    pub(super) fn is_busy(&self, endpoint: Endpoint, metanet: Destination, mli: Mli) -> bool {
+    pub(super) fn has_request_for(&self, endpoint: Endpoint, metanet: Destination, mli: Mli) -> bool {
         [Subject::Metanet(metanet), Subject::Mli(mli)].iter().any(|s| self.get(&(endpoint, *s)).is_some())
     }
 

@@ -49,6 +49,7 @@ impl<'a> Choice<'a> {
         let suppressed = model.suppressed(unix_ms).filter_map(|(key, _)| model.registration(&key));
         let mut leaving = BTreeMap::<_, BTreeSet<_>>::new();
         for Registered { registration, .. } in model.draining().chain(suppressed) {
+            // The second destination is that of "any provider".
             let [destination, _] = Destination::served_by(registration);
             leaving.entry((destination, registration.gateway)).or_default().insert(registration.key);
         }
@@ -78,7 +79,8 @@ impl<'a> Choice<'a> {
         if destination.provider == ProviderId::ANY {
             return false;
         }
-        let may_have_guests = !self.peer.guests.is_empty() && self.model.hosts(self.peer, destination);
+        let admits_guests = || self.model.hosts(self.peer, destination);
+        let may_have_guests = !self.peer.guests.is_empty() && admits_guests();
         (self.is_exported(destination) || may_have_guests) && self.own_sites(destination).next().is_some()
     }
 

@@ -107,7 +107,9 @@ impl Exporter {
 
         let mut items = Items::default();
         self.compare_revocations(model, &mut items);
-        if changes.as_ref().is_none_or(|changes| changes.iter().any(|change| matches!(change, Change::Gateway(_)))) {
+        let may_have_changed_gateways =
+            changes.as_ref().is_none_or(|changes| changes.iter().any(|change| matches!(change, Change::Gateway(_))));
+        if may_have_changed_gateways {
             self.compare_gateways(model, &mut items);
         }
         for protocol in self.changed_protocols(model, changes) {
@@ -119,7 +121,7 @@ impl Exporter {
             return Ok(Vec::new());
         }
         self.next_heartbeat = now.mono + HEARTBEAT;
-        Ok(self.updates(new_description, items))
+        Ok(self.pack_updates(new_description, items))
     }
 
     /// The protocols whose routers may differ from those that were sent. Without `changes`, that is all of them.
@@ -140,6 +142,7 @@ impl Exporter {
         protocols
     }
 
+    /// Each `compare_` method adds the differences to `items`, and records them as sent.
     fn compare_revocations(&mut self, model: &Model, items: &mut Items) {
         let keys = || model.revocations().map(|(key, _)| key);
         if keys().eq(&self.revoked) {
@@ -199,7 +202,7 @@ impl Exporter {
     }
 
     /// Packs the items into numbered updates. All but the last have the flag `more`.
-    fn updates(&mut self, cluster: Option<wire::Cluster>, items: Items) -> Vec<wire::Message> {
+    fn pack_updates(&mut self, cluster: Option<wire::Cluster>, items: Items) -> Vec<wire::Message> {
         let mut last = wire::Update { cluster, ..wire::Update::default() };
         let mut bytes = last.encoded_len();
         let mut updates = Vec::new();

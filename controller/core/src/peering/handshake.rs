@@ -57,6 +57,7 @@ pub fn authenticate(
     let chain: Vec<_> = chain.iter().take(MAX_PRESENTED).map(|der| CertificateDer::from(der.as_slice())).collect();
     let (leaf, issuers) = chain.split_first().ok_or_else(|| refuse("is missing"))?;
 
+    // `keys` are in the order of the chain: the controller's own, then those of the issuers.
     if let Some(key) = model.revoked(&keys[..1]) {
         return Err(refuse(&format!("has the revoked key {key}")));
     }

@@ -76,7 +76,7 @@ pub struct Importer {
     subscription: Subscription,
     description: Description,
     /// The number of the last update.
-    number: u64,
+    last_number: u64,
     /// The peer's log index in that update.
     applied: u64,
     /// The start of a change that has several updates, while its last one is missing. No step uses half a change.
@@ -106,8 +106,9 @@ impl Importer {
         Ok(Self {
             subscription,
             description,
-            number: 0,
+            last_number: 0,
             applied,
+            // The first change has all exports. Until it is complete, a step would remove what is still missing.
             incomplete_since: Some(now.mono),
             revoked: BTreeSet::new(),
             gateways: BTreeMap::new(),
@@ -125,7 +126,7 @@ impl Importer {
 
     /// The time from which the next message may be read.
     pub fn reads_from(&self) -> Duration {
-        self.budget.available_at()
+        self.budget.next_read_at()
     }
 
     /// Makes the next step compare all exports with the replica.
@@ -144,10 +145,12 @@ impl Importer {
         };
 
         self.budget.spend(now.mono, 1 + update.items.len() as u32);
-        if update.number != self.number + 1 {
-            return Err(Reason::Numbering.because(format!("update {} follows update {}", update.number, self.number)));
+        if update.number != self.last_number + 1 {
+            return Err(
+                Reason::Numbering.because(format!("update {} follows update {}", update.number, self.last_number))
+            );
         }
-        self.number = update.number;
+        self.last_number = update.number;
         self.applied = update.applied;
 
         if update.cluster.is_some() {
@@ -267,15 +270,16 @@ impl Importer {
             return Step::Wait(now.mono + AUDIT_EVERY);
         }
         // Steps may overdraw the budget further than reading may, so a flood of updates cannot starve them.
-        if now.mono < self.budget.credit_at() {
-            return Step::Wait(self.budget.credit_at());
+        if now.mono < self.budget.next_step_at() {
+            return Step::Wait(self.budget.next_step_at());
         }
 
+        // `peer` is the replica's record of the peer.
         let change = if peer.description != self.description {
             self.budget.spend(now.mono, Budget::DESCRIPTION);
             self.audit();
             PeeringChange::Describe { description: self.description.clone() }
-        } else if let Some(change) = self.import(now, model, peer, log) {
+        } else if let Some(change) = self.check_batch(now, model, peer, log) {
             change
         } else if !self.unchecked.is_empty() {
             return Step::Wait(now.mono);
@@ -290,7 +294,13 @@ impl Importer {
     }
 
     /// Checks a batch of the unchecked exports. Returns the change for those that differ from the replica.
-    fn import(&mut self, now: Now, model: &Model, peer: &PeerCluster, log: &mut RefusalLog) -> Option<PeeringChange> {
+    fn check_batch(
+        &mut self,
+        now: Now,
+        model: &Model,
+        peer: &PeerCluster,
+        log: &mut RefusalLog,
+    ) -> Option<PeeringChange> {
         if now.mono >= self.next_audit {
             self.next_audit = now.mono + AUDIT_EVERY;
             self.mark_all_unchecked(peer);
@@ -352,6 +362,7 @@ impl Importer {
             Export::Router(key) | Export::NoRouter(key) => {
                 let replicated = peer.offers.get(&key);
                 let received = self.routers.get_mut(&key);
+                // A router that the peer has removed, or that is not acceptable, must not stay in the replica.
                 let Some(offer) = received.and_then(|router| router.offer(now, model, peer, verifications, log)) else {
                     return replicated.is_some().then_some(Item::NoRouter { key });
                 };

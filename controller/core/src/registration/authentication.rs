@@ -72,7 +72,7 @@ impl Registrar {
             if view.registration(&key).is_none() {
                 self.sessions.revoke(key, fingerprint);
             } else {
-                self.sessions.postpone(&key, None);
+                self.sessions.cancel_postponed(&key);
             }
             return Authentication::Rejected(self.refuse_revoked(now, requester, key, fingerprint));
         }
@@ -130,8 +130,9 @@ impl Registrar {
             Proven::No
         };
 
+        let is_registered = true;
         let freshness = check_sequence(now, Sender::Router, last_sequence, body.sequence)
-            .and_then(|()| self.check_clock(now, view, &key, true, body.sequence));
+            .and_then(|()| self.check_clock(now, view, &key, is_registered, body.sequence));
         if let Err(refusal) = freshness {
             if is_live && !requester.is_call() {
                 // This is a duplicate or a replay. A refusal would reach the real router, for a message that was
@@ -176,9 +177,10 @@ impl Registrar {
         if !is_live {
             self.signature_quota.admit(now.mono, requester.from, 1)
         } else if proven == Proven::Yes {
-            self.signature_quota.admit_live(now.mono, requester.from)
+            self.signature_quota.admit_per_source(now.mono, requester.from)
         } else {
-            self.signature_quota.count(1);
+            // No limit, or forged messages could use up the router's. Failures make cookies mandatory instead.
+            self.signature_quota.add_to_total(1);
             true
         }
     }

@@ -46,7 +46,8 @@ impl Registrar {
 
     /// Whether a result of [`authority_of`](Self::authority_of) names a CA that is not trusted any more.
     pub(super) fn is_authority_removed(&self, authority: u64) -> bool {
-        authority != 0 && !self.authorities.has(authority)
+        let is_known = authority != 0;
+        is_known && !self.authorities.has(authority)
     }
 
     /// Whether the cluster should have a record of a router's CA, and has none. It is false while this gateway has

@@ -6,9 +6,10 @@
 //!
 //! Each change of a registration adds to the router's flap penalty, which decays with time (RFC 2439). Above a
 //! threshold the router is *suppressed*, until the penalty has fallen low enough for *reuse*. Its registration stays
-//! meanwhile, and few writes reach the cluster:
+//! meanwhile, and few writes reach the cluster.
 //!
-//! A router that *drains* asks for no new clients. Its *destination* is the protocol and provider that it serves.
+//! A router that *drains* asks for no new clients. Its *destination* is the protocol and provider that it serves. A
+//! *session* is the owner's own state of a router, and a *silent* router has missed its keepalives.
 //!
 //! | suppressed router | outcome |
 //! | --- | --- |
@@ -62,7 +63,7 @@ impl Registrar {
     ) -> Result<Option<Vec<Effect>>, Refused> {
         let key = wanted.key;
         let wait = Duration::from_millis(until.saturating_sub(now.unix_ms()));
-        let due = now.mono + wait;
+        let reuse_at = now.mono + wait;
 
         // A session without a received message does not count: the local copy of the state may lag behind a
         // deregistration. Only the cluster can decide then.
@@ -88,8 +89,8 @@ impl Registrar {
                 "router {} changed while it is suppressed; the change takes effect when the suppression ends",
                 describe(known)
             );
-            let next_check = due.min(now.mono + POSTPONED_CHECK_INTERVAL);
-            self.sessions.postpone(&key, Some((wanted.clone(), next_check)));
+            let next_check = reuse_at.min(now.mono + POSTPONED_CHECK_INTERVAL);
+            self.sessions.postpone(&key, wanted.clone(), next_check);
             self.sessions.record_message(now, &key, wanted.sequence, timers.expire());
 
             let held_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
@@ -105,7 +106,13 @@ impl Registrar {
         }
         let command = self.adopt_command(now, view, known, wanted.sequence);
         let registration = Box::new(known.clone());
-        let purpose = Purpose::Move { requester, registration, wanted: Box::new(wanted.clone()), due, timers };
+        let purpose = Purpose::AdoptSuppressed {
+            requester,
+            registration,
+            wanted: Box::new(wanted.clone()),
+            due: reuse_at,
+            timers,
+        };
         let token = self.pending.insert(now.mono, purpose);
         Ok(Some(vec![Effect::Propose { token, command }]))
     }
@@ -155,6 +162,7 @@ impl Registrar {
         if self.sessions.get(&wanted.key).is_some() {
             return None;
         }
+        // The attributes include the gateway, which must not count as a difference here.
         let wanted_at_owner = Registration { gateway: known.gateway, ..wanted.clone() };
         if known.has_same_attributes(&wanted_at_owner) { Some(known) } else { None }
     }
@@ -188,6 +196,7 @@ impl Registrar {
         known: &Registration,
         sequence: u64,
     ) -> Command {
+        // The time of the move is a Unix time, so the end of the outage is converted from the monotonic clock.
         let since_outage = now.mono.saturating_sub(self.sessions.reception_clock.outage_end());
         let outage_end_ms = u64::try_from(now.unix.saturating_sub(since_outage).as_millis()).unwrap_or(u64::MAX);
         let left_in_outage = view.moved_at(&known.key).is_some_and(|moved_at| moved_at <= outage_end_ms);
@@ -214,7 +223,7 @@ impl Registrar {
         let Some(session) = self.sessions.get(&key) else { return Vec::new() };
         let sequence = session.last_sequence;
         let replicated_sequence = session.registration.sequence;
-        let current = session.current().clone();
+        let current = session.latest_registration().clone();
 
         if let Some(until) = view.suppressed_until(&key, at) {
             let wait = Duration::from_millis(until.saturating_sub(at));
@@ -261,7 +270,7 @@ impl Registrar {
         if is_temporary {
             self.sessions.postpone_until(&key, now.mono + EXPIRE_RETRY);
         } else {
-            self.sessions.postpone(&key, None);
+            self.sessions.cancel_postponed(&key);
         }
         let next =
             if is_temporary { "it is tried again" } else { "the router stays as it was until it registers again" };

@@ -30,6 +30,7 @@ impl Registrar {
         is_registered: bool,
         sequence: u64,
     ) -> Result<(), Refused> {
+        // The router's clock, extrapolated from its last message.
         let its_clock = self.sessions.get(key).and_then(|session| session.expected_sequence(now.mono));
         // A registered router is compared with its own last message. Without one, it is not checked.
         if is_registered && its_clock.is_none() {

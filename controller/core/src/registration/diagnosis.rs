@@ -169,7 +169,7 @@ impl Registrar {
 
     /// The certificate of a router, if the router has a session here.
     fn router_certificate(&self, key: &RegistrationKey) -> Option<SeenCertificate> {
-        let registration = self.sessions.get(key)?.current();
+        let registration = self.sessions.get(key)?.latest_registration();
         let not_after = registration.not_after;
 
         let warn_from = if let Some(verified) = self.notes.expiries.get(key)

@@ -47,7 +47,7 @@ impl Registrar {
             // expiry tells them, so the expiry must not wait.
             let supports_checks = self.answers_checks(&key);
             if is_certified && supports_checks {
-                self.sessions.suspect(now, &key, expiry_time(view) * SUSPECT_FOR_EXPIRIES);
+                self.sessions.mark_suspect(now, &key, expiry_time(view) * SUSPECT_FOR_EXPIRIES);
                 return effects;
             }
         }

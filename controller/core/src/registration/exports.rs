@@ -36,7 +36,7 @@ impl Registrar {
         let destination = Destination { protocol: claim.protocol, provider: claim.provider };
         for (peer, certificate) in view.guest_authorities(destination) {
             let Ok(authority) = Authorities::from_der(&[certificate]) else { continue };
-            self.signature_quota.count(1);
+            self.signature_quota.add_to_total(1);
             match authority.verify(now.unix, chain, claim) {
                 Ok(identity) => return Ok((identity, Some(peer))),
                 Err(error) if may_be_of_other_ca(&error) => {}
@@ -57,8 +57,8 @@ impl Registrar {
     ) -> Option<Kind> {
         let lacks_authority = self.lacks_authority(view, key);
         let lacks_record = view.lacks_signature(key) || lacks_authority;
-        let is_due = lacks_record && view.suppressed_until(key, now.unix_ms()).is_none();
-        if !is_due || !self.renewals.admit(now.mono, *key, 1) {
+        let should_ask = lacks_record && view.suppressed_until(key, now.unix_ms()).is_none();
+        if !should_ask || !self.reregistrations.admit(now.mono, *key, 1) {
             return None;
         }
 

@@ -40,7 +40,9 @@ impl Registrar {
     /// The rest of the grace period. It lasts for an expiry time, plus the pause that routers may have backed off to.
     fn grace_left(&self, now: Duration, view: &dyn RegistrationView) -> Duration {
         let clock = &self.sessions.reception_clock;
-        let end = clock.outage_end() + expiry_time(view) + clock.last_outage();
+        // Routers back off during an outage, so they may pause for as long as it has lasted, up to their longest pause.
+        let possible_pause = clock.last_outage();
+        let end = clock.outage_end() + expiry_time(view) + possible_pause;
         end.saturating_sub(now)
     }
 
@@ -83,7 +85,7 @@ impl Registrar {
         served_here: &BTreeSet<Destination>,
     ) -> bool {
         let Some(session) = self.sessions.get(key) else { return false };
-        Destination::served_by(session.current()).iter().any(|destination| {
+        Destination::served_by(session.latest_registration()).iter().any(|destination| {
             !served_here.contains(destination)
                 && !view.is_served_elsewhere(*destination, self.gateway, &self.unreachable)
         })

@@ -74,6 +74,7 @@ impl MemberRequest {
             member: body.member,
             name,
             share: Share { weight: body.weight, backup: body.backup, direct: body.direct, silent: false },
+            // On the wire, `draining` says that the server's health checks fail.
             is_failing: received.draining,
             leaves: body.leaves,
             check: received.check.clone(),
@@ -237,6 +238,7 @@ impl Registrar {
         let body = &received.join;
         let group = group_of(body);
         let key = (group, body.member);
+        // A source that has just failed a costly check is ignored for a while.
         if self.throttle.is_on_probation(now.mono, requester.from) {
             return Ok(Vec::new());
         }
@@ -260,7 +262,7 @@ impl Registrar {
 
         // Renewals by members do not use up the limit for joins and registrations.
         let is_admitted = if valid_identity.is_some() {
-            self.signature_quota.admit_live(now.mono, requester.from)
+            self.signature_quota.admit_per_source(now.mono, requester.from)
         } else {
             self.signature_quota.admit(now.mono, requester.from, signatures_in(&request.chain))
         };
@@ -274,7 +276,7 @@ impl Registrar {
         {
             identity
         } else if request.chain.is_empty() && !request.signature.is_empty() {
-            // After a challenge, the server sends its chain.
+            // The renewal cannot be verified without a chain. After a challenge, the server sends it.
             return Ok(self.challenge(now, requester));
         } else {
             self.verify_server(now, request, body)?
@@ -287,7 +289,8 @@ impl Registrar {
         }
 
         let name = identity.name.clone();
-        self.notes.on_verified(now.mono, Server::Member(group, body.member), &identity, false);
+        let is_guest = false;
+        self.notes.on_verified(now.mono, Server::Member(group, body.member), &identity, is_guest);
         self.verified_servers.insert(listening, body, identity, chain_hash);
         Ok(vec![Effect::Join(MemberRequest::new(received, name, requester))])
     }

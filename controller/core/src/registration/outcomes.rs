@@ -48,7 +48,7 @@ impl Registrar {
             (
                 Purpose::Register { requester, .. }
                 | Purpose::Adopt { requester, .. }
-                | Purpose::Move { requester, .. }
+                | Purpose::AdoptSuppressed { requester, .. }
                 | Purpose::Deregister { requester, .. },
                 Some(refusal),
             ) => self.refuse(now, requester, &refusal, Proven::Yes),
@@ -59,7 +59,7 @@ impl Registrar {
             (Purpose::Adopt { requester, registration, sequence, expire_ms }, None) => {
                 self.on_adopted(now, requester, *registration, sequence, Duration::from_millis(expire_ms.into()))
             }
-            (Purpose::Move { requester, registration, wanted, due, timers }, None) => {
+            (Purpose::AdoptSuppressed { requester, registration, wanted, due, timers }, None) => {
                 self.on_adopted_while_suppressed(now, requester, *registration, *wanted, due, timers)
             }
             (Purpose::Deregister { requester, key, sequence }, None) => self.on_deregistered(requester, key, sequence),
@@ -74,11 +74,13 @@ impl Registrar {
         timers: SessionTimers,
     ) -> Vec<Effect> {
         let text = format!("registered router {}", describe(&registration));
-        let mut effects = self.accept(requester, timers, registration.sequence, 0);
+        // The registration has taken effect, so nothing is held back.
+        let held_ms = 0;
+        let mut effects = self.accept(requester, timers, registration.sequence, held_ms);
         effects.push(Effect::Log { level: Level::Info, text });
 
-        self.throttle.forget(registration.key.router);
-        self.sessions.committed(now, registration, timers.expire());
+        self.throttle.forget_logged(registration.key.router);
+        self.sessions.open(now, registration, timers.expire());
         effects
     }
 
@@ -94,7 +96,7 @@ impl Registrar {
         let key = previous.key;
         let log = adoption_log(&previous);
         self.foreign_keepalives.forget(&key);
-        self.sessions.committed(now, Registration { gateway: self.gateway, sequence, ..previous }, expire);
+        self.sessions.open(now, Registration { gateway: self.gateway, sequence, ..previous }, expire);
 
         let ack = KeepaliveAck { sequence, gateway: self.gateway.0.into(), authority: self.notes.authority_of(&key) };
         let mut effects = reply_effects(requester, Kind::KeepaliveAck(ack), Proven::Yes);
@@ -114,9 +116,9 @@ impl Registrar {
     ) -> Vec<Effect> {
         let Registration { key, sequence, .. } = wanted;
         let log = adoption_log(&previous);
-        self.sessions.committed(now, Registration { gateway: self.gateway, sequence, ..previous }, timers.expire());
+        self.sessions.open(now, Registration { gateway: self.gateway, sequence, ..previous }, timers.expire());
         let next_check = due.min(now.mono + POSTPONED_CHECK_INTERVAL);
-        self.sessions.postpone(&key, Some((wanted, next_check)));
+        self.sessions.postpone(&key, wanted, next_check);
 
         let held_ms = u32::try_from(due.saturating_sub(now.mono).as_millis()).unwrap_or(u32::MAX);
         let mut effects = self.accept(requester, timers, sequence, held_ms);
@@ -134,7 +136,9 @@ impl Registrar {
     }
 
     fn on_expired(&mut self, key: RegistrationKey, why: &str) -> Vec<Effect> {
-        let Some(session) = self.sessions.end(&key, 0) else { return Vec::new() };
+        // An expiry is no message of the router, so it has no sequence number.
+        let sequence = 0;
+        let Some(session) = self.sessions.end(&key, sequence) else { return Vec::new() };
         let text = format!("router {} is no longer registered: {why}", describe(&session.registration));
         vec![Effect::Log { level: Level::Warn, text }]
     }

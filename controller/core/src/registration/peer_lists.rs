@@ -84,7 +84,8 @@ impl Registrar {
             // Without a log line, because the routers of a large protocol reach this limit with each list.
             return reply_effects(requester, Refused::busy().to_router(), Proven::Yes);
         }
-        self.signature_quota.count(1);
+        // The limit of pages bounds these verifications already.
+        self.signature_quota.add_to_total(1);
         if !verifies(&public_key, &ListPeersBody::signed_bytes(&request.body), &request.signature) {
             // The refusal of a proven source puts it on probation. An eavesdropper could silence the router that way.
             return self.refuse(now, requester, &bad_signature(), Proven::No);
@@ -106,14 +107,14 @@ impl Registrar {
 
     /// The entry of a router in the list. Its distance is the round trip from this gateway, by way of its own gateway.
     fn peer(&self, view: &dyn RegistrationView, router: &Registration) -> Peer {
-        let last_hop = view.router_rtt(&router.key).unwrap_or(0);
+        let router_rtt_us = view.router_rtt(&router.key).unwrap_or(0);
         let distance = self.distance_us(view, router.gateway);
         Peer {
             address: (*router.key.router.ip()).into(),
             port: router.key.router.port().into(),
             provider: router.provider.0,
             gateway: router.gateway.0.into(),
-            distance_us: distance.map(|us| u32::try_from(us).unwrap_or(u32::MAX).saturating_add(last_hop)),
+            distance_us: distance.map(|us| u32::try_from(us).unwrap_or(u32::MAX).saturating_add(router_rtt_us)),
             reachable: !self.unreachable.contains(&router.gateway),
             draining: router.draining.is_some(),
             public_key: router.public_key.to_vec(),
@@ -143,6 +144,7 @@ impl Registrar {
                 digest = mix(digest ^ word);
             }
         }
+        // A router that has no list yet names the digest 0.
         let digest = digest.max(1);
 
         self.peer_lists.digests.retain(|_, (_, until)| now < *until);

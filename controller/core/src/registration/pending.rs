@@ -57,7 +57,7 @@ pub(crate) enum Purpose {
         expire_ms: u32,
     },
     /// A suppressed router of another gateway registers here. It is adopted now, and its change is postponed.
-    Move {
+    AdoptSuppressed {
         requester: Requester,
         /// The registration under its previous owner.
         registration: Box<Registration>,
@@ -101,7 +101,7 @@ impl Purpose {
         match self {
             Self::Register { registration, .. }
             | Self::Adopt { registration, .. }
-            | Self::Move { registration, .. }
+            | Self::AdoptSuppressed { registration, .. }
             | Self::PostponedChange { registration } => registration.key,
             Self::Deregister { key, .. } | Self::Expire { key, .. } => *key,
         }
@@ -112,7 +112,7 @@ impl Purpose {
         match self {
             Self::Register { registration, .. } => registration.sequence,
             Self::Adopt { sequence, .. } | Self::Deregister { sequence, .. } => *sequence,
-            Self::Move { wanted, .. } => wanted.sequence,
+            Self::AdoptSuppressed { wanted, .. } => wanted.sequence,
             Self::Expire { .. } | Self::PostponedChange { .. } => 0,
         }
     }
@@ -147,7 +147,9 @@ impl Pending {
 
     /// Whether the registrar may make a proposal of its own accord, such as an expiry.
     pub(crate) fn has_room_for(&self, key: &RegistrationKey) -> bool {
-        self.slot_status(key, 0) == SlotStatus::Free
+        // The number only tells apart two reasons for having no room.
+        let any_sequence = 0;
+        self.slot_status(key, any_sequence) == SlotStatus::Free
     }
 
     /// Adds a proposal. The caller has checked that there is room.

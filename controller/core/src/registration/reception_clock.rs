@@ -65,6 +65,7 @@ impl ReceptionClock {
         if was_in_outage {
             self.add_outage(now, elapsed);
         } else if has_stalled {
+            // The usual interval between two reports is not part of the stall.
             self.add_outage(now, elapsed - LISTEN_EVERY);
         }
     }

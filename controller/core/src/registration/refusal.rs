@@ -48,6 +48,7 @@ impl Refused {
 
     fn with_text(&self, text: &str) -> Kind {
         let is_stale = matches!(self.code, RefusalCode::Replayed | RefusalCode::ClockSkew);
+        // For these codes, `fits` is the sequence number from which the sender may continue.
         let next_sequence = if is_stale { self.fits } else { 0 };
         Kind::Refused(control::Refused {
             code: self.code.into(),
@@ -102,7 +103,7 @@ pub(crate) struct Throttle {
     logged: HashMap<SocketAddrV4, (Duration, RefusalCode)>,
     lines: RateLimiter,
     /// The log lines that were left out since the last one that was written.
-    suppressed: u64,
+    omitted_lines: u64,
 }
 
 impl Throttle {
@@ -171,17 +172,17 @@ impl Throttle {
     }
 
     /// Clears the source's logged refusal, so that its next one is logged at once.
-    pub(crate) fn forget(&mut self, source: SocketAddrV4) {
+    pub(crate) fn forget_logged(&mut self, source: SocketAddrV4) {
         self.logged.remove(&source);
     }
 
     /// A log line, or `None` above the limit. The next line reports how many were omitted.
     pub(crate) fn log(&mut self, now: Duration, level: Level, text: String) -> Option<Effect> {
         if !self.lines.admits_one(now, MAX_LOG_LINES) {
-            self.suppressed = self.suppressed.saturating_add(1);
+            self.omitted_lines = self.omitted_lines.saturating_add(1);
             return None;
         }
-        let text = match std::mem::take(&mut self.suppressed) {
+        let text = match std::mem::take(&mut self.omitted_lines) {
             0 => text,
             n => format!("{text} ({n} more messages like this were left out before)"),
         };
@@ -239,7 +240,7 @@ mod tests {
         assert_eq!(lines, 144);
         assert!(!is_logged(86_399, RefusalCode::UnknownAuthority));
         assert!(is_logged(86_399, RefusalCode::ChainExpired), "another reason");
-        throttle.forget(source(1));
+        throttle.forget_logged(source(1));
         let again = throttle.log_rarely(
             Duration::from_secs(86_400),
             source(1),

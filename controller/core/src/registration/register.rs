@@ -87,6 +87,7 @@ impl Registrar {
         }
         let known = self.sessions.latest_registration(view, &key);
         self.check_clock(now, view, &key, known.is_some(), body.sequence)?;
+        // A source that has just failed a costly check is ignored for a while.
         if !requester.is_call() && self.throttle.is_on_probation(now.mono, requester.from) {
             return Ok(Vec::new());
         }
@@ -112,6 +113,7 @@ impl Registrar {
 
         match self.pending.slot_status(&key, body.sequence) {
             SlotStatus::Free => {}
+            // The outcome of the pending proposal answers the router.
             SlotStatus::SameRequest => return Ok(Vec::new()),
             SlotStatus::OtherRequest | SlotStatus::Full => return Err(Refused::busy()),
         }
@@ -170,7 +172,9 @@ impl Registrar {
         }
 
         let key = RegistrationKey { protocol: body.protocol, router: body.router };
-        self.notes.on_verified(now.mono, Server::Router(key), &identity, guest_of.is_some());
+        // A guest has the certificates of a peer cluster.
+        let is_guest = guest_of.is_some();
+        self.notes.on_verified(now.mono, Server::Router(key), &identity, is_guest);
 
         let destination = Destination { protocol: body.protocol, provider: body.provider };
         let signed = signed_request(view, destination, request, &identity, guest_of);
@@ -210,13 +214,14 @@ impl Registrar {
         // Even with unchanged attributes, the cluster may lack the router's CA, or the signed request that it passes on
         // to peer clusters.
         let lacks_record = view.lacks_signature(&key) || self.is_authority_unrecorded(view, &key, authority);
+        // The records of a suppressed router wait, like its changes.
         let is_record_due = lacks_record && suppressed_until.is_none();
         if !is_record_due && let Some(session) = self.surely_registered_session(&key) {
             let equals_replicated = session.registration.has_same_attributes(&registration);
-            let equals_latest = session.current().has_same_attributes(&registration);
+            let equals_latest = session.latest_registration().has_same_attributes(&registration);
             if equals_replicated {
                 // The router takes back its postponed change, if it has one.
-                self.sessions.postpone(&key, None);
+                self.sessions.cancel_postponed(&key);
             }
             if equals_replicated || equals_latest {
                 // The router has restarted with the same attributes, so there is nothing to replicate.
@@ -278,6 +283,7 @@ fn granted_timers(body: &RegisterBody, cluster: Timers) -> SessionTimers {
     let longest = cluster.keepalive_ms;
     let shortest = u32::try_from(MIN_KEEPALIVE.as_millis()).unwrap_or(longest).min(longest);
     let keepalive_ms = match body.keepalive_interval_ms {
+        // The router has no preference.
         0 => longest,
         requested => requested.clamp(shortest, longest),
     };

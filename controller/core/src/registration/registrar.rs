@@ -46,8 +46,10 @@ pub struct Registrar {
     pub(super) pending: Pending,
     /// Limits refusals and log lines.
     pub(super) throttle: Throttle,
+    /// The routers' round trips that wait to be replicated.
     pub(super) rtts: RttReports,
     pub(super) signature_quota: SignatureQuota,
+    /// The keepalives that arrive here from routers of other gateways.
     pub(super) foreign_keepalives: ForeignKeepalives,
     /// The members of anycast groups whose chains are verified.
     pub(super) verified_servers: VerifiedServers,
@@ -60,11 +62,14 @@ pub struct Registrar {
     pub(super) has_provisional: bool,
     /// The caller adds each router's CA to its registration (see `authorities`).
     pub(super) records_authorities: bool,
+    /// For routers that ask for the other routers of their protocol.
     pub(super) peer_lists: PeerLists,
+    /// For routers that ask for the rates of metalinks, the channels to endpoints on LANs.
     pub(super) meters: Meters,
+    /// The refusals, reports and certificates of routers and members.
     pub(super) notes: SenderNotes,
     /// Limits the routers that are asked to register again.
-    pub(super) renewals: SourceLimiter<RegistrationKey>,
+    pub(super) reregistrations: SourceLimiter<RegistrationKey>,
 }
 
 impl Registrar {
@@ -89,7 +94,7 @@ impl Registrar {
             peer_lists: PeerLists::default(),
             meters: Meters::default(),
             notes: SenderNotes::default(),
-            renewals: SourceLimiter::new(1, REREGISTRATIONS_PER_SECOND),
+            reregistrations: SourceLimiter::new(1, REREGISTRATIONS_PER_SECOND),
         }
     }
 
@@ -174,7 +179,7 @@ impl Registrar {
         };
 
         let requester = Requester { from, channel: RequestChannel::Datagram { to, nonce, length: message.len() } };
-        match self.request(now, view, requester, &kind) {
+        match self.dispatch(now, view, requester, &kind) {
             Some(effects) => effects,
             None => self.ignore(now, from, &IgnoredMessage::NotARequest),
         }
@@ -205,7 +210,7 @@ impl Registrar {
         };
 
         let requester = Requester { from, channel: RequestChannel::Call(call) };
-        let mut effects = self.request(now, view, requester, kind).unwrap_or_default();
+        let mut effects = self.dispatch(now, view, requester, kind).unwrap_or_default();
         // A datagram would get no answer here, because the same request is pending.
         if !effects.iter().any(|e| matches!(e, Effect::Answer { .. } | Effect::Propose { .. })) {
             effects.push(Effect::Answer { call, kind: Box::new(Refused::busy().to_router()) });
@@ -214,7 +219,7 @@ impl Registrar {
     }
 
     /// Passes a request to its handler. Returns `None` for a message that is no request on this channel.
-    fn request(
+    fn dispatch(
         &mut self,
         now: Now,
         view: &dyn RegistrationView,
@@ -250,6 +255,7 @@ impl Registrar {
         self.notes.drop_old(now.mono, &self.sessions);
         self.verified_servers.drop_expired(self.listening_clock(now.mono));
 
+        // After an outage of this gateway, some routers get more time.
         let due = self.sessions.due(now.mono);
         for key in self.apply_grace_period(now, view, due) {
             effects.extend(self.on_deadline(now, view, key));

@@ -38,7 +38,8 @@ impl Registrar {
         let key = registration.key;
         self.notes.on_keepalive(now.mono, key, &request.body);
 
-        // A router registers again when it is refused as not registered, and so shows its chain.
+        // A router registers again when it is refused as not registered, and so shows its chain. That is needed if the
+        // cluster has no record of the router's CA, its *authority*.
         let authority = self.authority_of(view, &key);
         if self.notes.is_asked_for_chain(&key) && self.lacks_authority(view, &key) {
             let refusal = Refused::new(RefusalCode::NotRegistered, "register again");
@@ -51,7 +52,8 @@ impl Registrar {
             return self.refuse(now, requester, &refusal, Proven::No);
         }
 
-        if self.sessions.get(&key).is_none() {
+        let is_owned_here = self.sessions.get(&key).is_some();
+        if !is_owned_here {
             return self.propose_adoption(now, view, requester, registration, body.sequence);
         }
 
@@ -60,8 +62,8 @@ impl Registrar {
 
         let ack = KeepaliveAck { sequence: body.sequence, gateway: self.gateway.0.into(), authority };
         // Applications that call the API may not register again by themselves.
-        let renewal = if requester.is_call() { None } else { self.request_to_register_again(now, view, &key) };
-        let mut effects = reply_effects(requester, renewal.unwrap_or(Kind::KeepaliveAck(ack)), Proven::No);
+        let register_again = if requester.is_call() { None } else { self.request_to_register_again(now, view, &key) };
+        let mut effects = reply_effects(requester, register_again.unwrap_or(Kind::KeepaliveAck(ack)), Proven::No);
         if was_silent {
             effects.push(Effect::Liveness { key, alive: true });
         }

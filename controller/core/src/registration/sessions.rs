@@ -5,7 +5,7 @@
 //! deadline.
 //!
 //! ```text
-//!               committed, sync               mark_silent                      end                 sync
+//!                 open, sync                  mark_silent                      end                 sync
 //!  no session ───────────────────▶ alive ───────────────────▶ silent ─────────────────▶ ended ─────────▶ no session
 //!                                    ▲                           │    (the cluster has         (the local copy
 //!                                    └────── record_message ─────┘     removed the router)      has caught up)
@@ -79,7 +79,7 @@ impl Session {
     }
 
     /// The registration with the router's latest change, postponed or not.
-    pub(crate) fn current(&self) -> &Registration {
+    pub(crate) fn latest_registration(&self) -> &Registration {
         self.postponed.as_ref().map_or(&self.registration, |postponed| &postponed.registration)
     }
 
@@ -140,7 +140,7 @@ impl Sessions {
         view: &'a dyn RegistrationView,
         key: &RegistrationKey,
     ) -> Option<&'a Registration> {
-        self.get(key).map(Session::current).or_else(|| view.registration(key))
+        self.get(key).map(Session::latest_registration).or_else(|| view.registration(key))
     }
 
     /// The routers to which the switch should send no clients.
@@ -149,10 +149,10 @@ impl Sessions {
     }
 
     /// Opens the session of a router after the cluster has made this gateway its owner.
-    pub(crate) fn committed(&mut self, now: Now, registration: Registration, expire: Duration) {
+    pub(crate) fn open(&mut self, now: Now, registration: Registration, expire: Duration) {
         let key = registration.key;
-        let deadline = self.deadline(now, &registration, expire);
-        self.put(Session::new(registration, Some(now.mono), deadline));
+        let deadline = self.first_deadline(now, &registration, expire);
+        self.insert(Session::new(registration, Some(now.mono), deadline));
         self.record_sender(now.mono, key);
         self.unconfirmed.insert(key, now.mono);
         self.silent.remove(&key);
@@ -164,7 +164,7 @@ impl Sessions {
         session.last_sequence = session.last_sequence.max(sequence);
         session.last_message_at = Some(now.mono);
         session.is_suspect = false;
-        let validity = remaining_validity(now, session.current());
+        let validity = remaining_validity(now, session.latest_registration());
         self.set_deadline(key, now.mono, expire.min(validity));
         self.record_sender(now.mono, *key);
         self.silent.remove(key)
@@ -191,7 +191,7 @@ impl Sessions {
         self.by_key
             .iter()
             .filter(|(key, _)| self.is_heard_since_outage(key) && !self.silent.contains(key))
-            .map(|(_, session)| session.current())
+            .map(|(_, session)| session.latest_registration())
     }
 
     /// The routers that have sent nothing since this gateway's last outage, and are not silent yet.
@@ -206,7 +206,7 @@ impl Sessions {
 
     /// Whether the router's certificates have expired.
     pub(crate) fn has_expired_chain(&self, now: Now, key: &RegistrationKey) -> bool {
-        self.by_key.get(key).is_some_and(|session| remaining_validity(now, session.current()).is_zero())
+        self.by_key.get(key).is_some_and(|session| remaining_validity(now, session.latest_registration()).is_zero())
     }
 
     /// Whether the network or this gateway may have caused a router's silence. `interval` is that of keepalives, and
@@ -249,15 +249,20 @@ impl Sessions {
         }
     }
 
-    /// Postpones a change of the router until the given time; `None` cancels the postponed change.
-    pub(crate) fn postpone(&mut self, key: &RegistrationKey, change: Option<(Registration, Duration)>) {
+    /// Postpones a change of the router until `due`. It replaces any earlier postponed change.
+    pub(crate) fn postpone(&mut self, key: &RegistrationKey, registration: Registration, due: Duration) {
+        let Some(session) = self.by_key.get_mut(key) else { return };
+        if let Some(old) = session.postponed.replace(Postponed { registration, due }) {
+            self.postponed.remove(&(old.due, *key));
+        }
+        self.postponed.insert((due, *key));
+    }
+
+    /// Drops the router's postponed change, if it has one.
+    pub(crate) fn cancel_postponed(&mut self, key: &RegistrationKey) {
         let Some(session) = self.by_key.get_mut(key) else { return };
         if let Some(old) = session.postponed.take() {
             self.postponed.remove(&(old.due, *key));
-        }
-        if let Some((registration, due)) = change {
-            session.postponed = Some(Postponed { registration, due });
-            self.postponed.insert((due, *key));
         }
     }
 
@@ -266,14 +271,14 @@ impl Sessions {
         let postponed = self.by_key.get_mut(key).and_then(|session| session.postponed.take());
         if let Some(postponed) = postponed {
             self.postponed.remove(&(postponed.due, *key));
-            self.postpone(key, Some((postponed.registration, due)));
+            self.postpone(key, postponed.registration, due);
         }
     }
 
     /// Records that the cluster accepted the postponed change.
     pub(crate) fn on_change_committed(&mut self, registration: Registration) {
         let key = registration.key;
-        self.postpone(&key, None);
+        self.cancel_postponed(&key);
         if let Some(session) = self.by_key.get_mut(&key) {
             session.registration = registration;
         }
@@ -304,10 +309,10 @@ impl Sessions {
     }
 
     /// Gives a router that has just fallen silent this much more time, within the validity of its certificates.
-    pub(crate) fn suspect(&mut self, now: Now, key: &RegistrationKey, time: Duration) {
+    pub(crate) fn mark_suspect(&mut self, now: Now, key: &RegistrationKey, time: Duration) {
         let Some(session) = self.by_key.get_mut(key) else { return };
         session.is_suspect = true;
-        let validity = remaining_validity(now, session.current());
+        let validity = remaining_validity(now, session.latest_registration());
         self.set_deadline(key, now.mono, time.min(validity));
     }
 
@@ -341,7 +346,7 @@ impl Sessions {
 
     /// The end of `expire` or of the certificates' validity, whichever is first. The clock stops during an outage of
     /// this gateway, so certificates that expire in an outage end the registration after it.
-    fn deadline(&self, now: Now, registration: &Registration, expire: Duration) -> Duration {
+    fn first_deadline(&self, now: Now, registration: &Registration, expire: Duration) -> Duration {
         self.reception_clock.clock(now.mono).saturating_add(expire.min(remaining_validity(now, registration)))
     }
 
@@ -360,7 +365,7 @@ impl Sessions {
     }
 
     /// Adds a session, or replaces the router's earlier one.
-    fn put(&mut self, session: Session) {
+    fn insert(&mut self, session: Session) {
         let key = session.registration.key;
         if let Some(old) = self.by_key.get(&key) {
             self.deadlines.remove(&(old.deadline, key));

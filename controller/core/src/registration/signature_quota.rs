@@ -52,24 +52,26 @@ impl SignatureQuota {
     pub(crate) fn admit(&mut self, now: Duration, source: SocketAddrV4, cost: u32) -> bool {
         let admitted = self.verifications.admit(now, source, cost);
         if admitted {
-            self.count(cost);
+            self.add_to_total(cost);
         }
         admitted
     }
 
-    /// Whether the signature of a live router's message with a cookie may be verified. Limited per source, because an
-    /// eavesdropper can replay such messages. `VERIFICATIONS_PER_SECOND` does not apply, so registrations from other
-    /// sources cannot use up this limit.
-    pub(crate) fn admit_live(&mut self, now: Duration, source: SocketAddrV4) -> bool {
+    /// Whether one signature of a known sender with a cookie may be verified: a live router, or a group's member that
+    /// renews its lease. Counts it if so.
+    ///
+    /// Only the source's own limit applies, the same one as in `admit`. It is needed because an eavesdropper can replay
+    /// such messages. Without the limit for all sources, a flood of registrations cannot lock known senders out.
+    pub(crate) fn admit_per_source(&mut self, now: Duration, source: SocketAddrV4) -> bool {
         let admitted = self.verifications.admit_source(now, source, 1);
         if admitted {
-            self.count(1);
+            self.add_to_total(1);
         }
         admitted
     }
 
     /// Adds `cost` verifications to the statistics. This uses up no limit.
-    pub(crate) fn count(&mut self, cost: u32) {
+    pub(crate) fn add_to_total(&mut self, cost: u32) {
         self.total = self.total.saturating_add(cost.into());
     }
 

@@ -35,12 +35,12 @@ impl Budget {
     }
 
     /// The time from which more may be read.
-    pub fn available_at(&self) -> Duration {
+    pub fn next_read_at(&self) -> Duration {
         self.0.available_at(BURST)
     }
 
     /// The time from which the next step may be made.
-    pub fn credit_at(&self) -> Duration {
+    pub fn next_step_at(&self) -> Duration {
         self.0.available_at(BURST + CREDIT)
     }
 }

@@ -73,20 +73,20 @@ impl ReceivedRouter {
         verifications: &mut u32,
         log: &mut RefusalLog,
     ) -> Option<&Offer> {
-        let authority = match model.check_export(peer, &self.key(), self.destination(), &self.authority) {
-            Ok(authority) => authority,
+        let ca_certificate = match model.check_export(peer, &self.key(), self.destination(), &self.authority) {
+            Ok(certificate) => certificate,
             Err(refusal) => return log.add_once(&mut self.refused, Err(refusal)),
         };
 
-        let is_due = match &self.verified {
+        let needs_verification = match &self.verified {
             None => true,
             Some((Ok(offer), _)) => offer.not_after < now.unix.as_secs(),
             Some((Err(_), at)) => now.mono >= *at + VERIFY_AGAIN_AFTER,
         };
-        if is_due {
+        if needs_verification {
             *verifications += 1;
             let untrusted = |why| Reason::Untrusted.because(format!("router {}: {why}", self.body.router));
-            self.verified = Some((self.verify(now, authority).map_err(untrusted), now.mono));
+            self.verified = Some((self.verify(now, ca_certificate).map_err(untrusted), now.mono));
         }
 
         let (outcome, _) = self.verified.as_ref()?;
@@ -95,9 +95,9 @@ impl ReceivedRouter {
 
     /// Verifies the chain against the CA's certificate, and the registration's signature. The error is a text for
     /// operators.
-    fn verify(&self, now: Now, authority: &[u8]) -> Result<Offer, String> {
+    fn verify(&self, now: Now, ca_certificate: &[u8]) -> Result<Offer, String> {
         let RegisterBody { protocol, provider, router, weight, sequence, .. } = self.body;
-        let authority = Authorities::from_der(&[authority.to_vec()]).map_err(|error| error.to_string())?;
+        let authority = Authorities::from_der(&[ca_certificate.to_vec()]).map_err(|error| error.to_string())?;
         let claim = Claim { address: *router.ip(), provider, protocol };
         let identity = authority.verify(now.unix, &self.message.chain, claim).map_err(|error| error.to_string())?;
         if !is_signed(&identity.public_key, Domain::Register, &self.message.body, &self.message.signature) {

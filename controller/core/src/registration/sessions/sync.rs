@@ -48,6 +48,7 @@ impl Sessions {
     /// Forgets the ended registrations that the local copy of the state no longer has.
     fn forget_ended(&mut self, view: &dyn RegistrationView, gateway: GatewayId) {
         self.ended.retain(|key, last_sequence| {
+            // A registration with a higher sequence number is a new one.
             let is_in_copy = view
                 .registration(key)
                 .is_some_and(|replicated| replicated.gateway == gateway && replicated.sequence <= *last_sequence);
@@ -78,8 +79,9 @@ impl Sessions {
                 && replicated.gateway == gateway
                 && !self.ended.contains_key(&key)
             {
-                let deadline = self.deadline(now, replicated, expiry_time(view));
-                self.put(Session::new(replicated.clone(), None, deadline));
+                let deadline = self.first_deadline(now, replicated, expiry_time(view));
+                let last_message_at = None;
+                self.insert(Session::new(replicated.clone(), last_message_at, deadline));
             }
             return;
         };
@@ -99,6 +101,7 @@ impl Sessions {
                 if let Some(fingerprint) = view.revoked(&session.registration.chain) {
                     self.revoke(key, fingerprint);
                 } else if is_confirmed || view.imported_sequence(&key) > Some(sequence) {
+                    // The registration has ended, or the router has since registered at a peer cluster.
                     self.remove(&key);
                 }
             }
@@ -120,9 +123,10 @@ impl Sessions {
         session.last_sequence = session.last_sequence.max(replicated.sequence);
         self.unconfirmed.remove(&key);
 
-        let is_change_replicated = session.is_postponed() && session.current().has_same_attributes(replicated);
+        let is_change_replicated =
+            session.is_postponed() && session.latest_registration().has_same_attributes(replicated);
         if is_change_replicated {
-            self.postpone(&key, None);
+            self.cancel_postponed(&key);
         }
     }
 }
