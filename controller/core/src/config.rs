@@ -302,7 +302,7 @@ fn all_pairs_up_to() -> u16 {
     DEFAULT_ALL_PAIRS
 }
 
-fn one() -> u64 {
+fn device_id() -> u64 {
     1
 }
 

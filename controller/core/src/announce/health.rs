@@ -134,7 +134,7 @@ enum Availability {
     Down {
         /// The last fault.
         fault: Fault,
-        /// End of that fault.
+        /// End of that fault; `None` while it lasts.
         healthy_since: Option<Duration>,
     },
 }
@@ -176,7 +176,7 @@ impl Health {
     pub fn tick(&mut self, now: Duration, conditions: &Conditions) -> Step {
         let can_test = conditions.owns_gateway && conditions.is_connected && conditions.is_programmed;
         let test_frame = self.test_frames.as_mut().and_then(|frames| frames.tick(now, can_test));
-        self.availability = self.next_availability(now, self.fault(conditions));
+        self.availability = self.next_availability(now, self.present_fault(conditions));
         self.drain = self.next_drain(now, conditions.is_drained);
         Step { test_frame, due: self.due() }
     }
@@ -281,6 +281,7 @@ impl Health {
         match self.state() {
             State::Starting => Announcement::Undecided,
             State::Announced => {
+                // `draining` stands for the low preference, whatever its cause.
                 Announcement::Prefixes { prefixes: prefixes.clone(), draining: self.is_switch_suspect() }
             }
             State::Draining => Announcement::Prefixes { prefixes: prefixes.clone(), draining: true },
@@ -289,7 +290,7 @@ impl Health {
     }
 
     /// The present fault. If there are several, the first of this list is named.
-    fn fault(&self, conditions: &Conditions) -> Option<Fault> {
+    fn present_fault(&self, conditions: &Conditions) -> Option<Fault> {
         let hangs = self.switch_verdict() == Verdict::Dead;
         [
             (conditions.shuts_down, Fault::Shutdown),
@@ -318,8 +319,8 @@ impl Health {
             }
             (up @ Availability::Up { .. }, None) => up,
             (Availability::Up { since }, Some(fault)) => {
-                let is_first = self.hold_down.is_zero() || now.saturating_sub(since) >= STABLE_AFTER;
-                self.hold_down = if is_first { HOLD_DOWN.min } else { HOLD_DOWN.after(self.hold_down) };
+                let was_stable = self.hold_down.is_zero() || now.saturating_sub(since) >= STABLE_AFTER;
+                self.hold_down = if was_stable { HOLD_DOWN.min } else { HOLD_DOWN.after(self.hold_down) };
                 Availability::Down { fault, healthy_since: None }
             }
             (Availability::Down { .. }, Some(fault)) => Availability::Down { fault, healthy_since: None },

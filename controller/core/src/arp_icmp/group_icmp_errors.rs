@@ -13,8 +13,9 @@ use dmux_wire::{Ethernet, Ipv4, WireError, ipv4};
 use super::Outgoing;
 use crate::model::{GroupAddress, Transport};
 
-/// IP protocol number of IPv4 in IPv4.
-const TUNNEL: u8 = 4;
+/// The IP protocol numbers of tunnels.
+const IPV4_IN_IPV4: u8 = 4;
+const IPV6_IN_IPV4: u8 = twin::TUNNEL;
 
 /// The group whose answer a frame's ICMP error refers to, if any.
 pub fn group_of_icmp_error(frame: &[u8]) -> Option<GroupAddress> {
@@ -36,8 +37,8 @@ pub fn group_of_icmp_error(frame: &[u8]) -> Option<GroupAddress> {
 pub fn encapsulate(frame: &[u8], own: Ipv4Addr, to: Ipv4Addr) -> Result<Outgoing, WireError> {
     let (_, packet) = Ethernet::parse(frame)?;
     let tunnelled = match super::icmpv6::packet(frame) {
-        Some(ipv6) => Ipv4::new(own, to, twin::TUNNEL).packet(ipv6)?,
-        None => Ipv4::new(own, to, TUNNEL).packet(packet)?,
+        Some(ipv6) => Ipv4::new(own, to, IPV6_IN_IPV4).packet(ipv6)?,
+        None => Ipv4::new(own, to, IPV4_IN_IPV4).packet(packet)?,
     };
     Ok(Outgoing::routed(&tunnelled))
 }
@@ -64,6 +65,6 @@ mod tests {
         assert_eq!(group_of_icmp_error(&frame_about(47, group)), None);
         let Outgoing { frame: sent, .. } = encapsulate(&frame, [192, 0, 2, 1].into(), [192, 0, 2, 2].into()).unwrap();
         let outer = Ipv4::parse(Ethernet::parse(&sent).unwrap().1).unwrap();
-        assert_eq!((outer.header.protocol, outer.payload), (TUNNEL, Ethernet::parse(&frame).unwrap().1));
+        assert_eq!((outer.header.protocol, outer.payload), (IPV4_IN_IPV4, Ethernet::parse(&frame).unwrap().1));
     }
 }

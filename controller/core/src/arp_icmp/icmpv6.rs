@@ -21,6 +21,8 @@ use super::{Egress, Outgoing};
 
 /// The MTU that every IPv6 link has. An error must fit into it.
 const MIN_MTU: u16 = 1280;
+/// Only "packet too big" has an MTU. In other errors that field is zero.
+const NO_MTU: u16 = 0;
 /// The next header of a fragment.
 const FRAGMENT: u8 = 44;
 /// Length of the headers of ICMPv6 and of fragments.
@@ -40,6 +42,8 @@ const FIRST_INFORMATIONAL: u8 = 128;
 /// Types of neighbour discovery.
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
+/// Receivers accept neighbour discovery only with this hop limit, which shows that no router has forwarded it.
+const DISCOVERY_HOP_LIMIT: u8 = u8::MAX;
 /// Flags of an advertisement.
 const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;
@@ -103,21 +107,27 @@ pub(crate) fn solicitation(
         to = MacAddr([0x33, 0x33, 0xff, a, b, c]);
         dst = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c].into();
     }
-    let message = discovery_message(SOLICITATION, 0, target, SOURCE_MAC, own_mac);
-    frame([own_mac, to], Ipv6 { hop_limit: u8::MAX, ..Ipv6::new(own, dst, ICMPV6) }, message)
+    let flags = 0;
+    let message = discovery_message(SOLICITATION, flags, target, SOURCE_MAC, own_mac);
+    frame([own_mac, to], Ipv6 { hop_limit: DISCOVERY_HOP_LIMIT, ..Ipv6::new(own, dst, ICMPV6) }, message)
 }
 
 /// An unsolicited advertisement (RFC 4861, 7.2.6), which moves an address to this MAC address in the neighbours'
 /// caches.
 pub fn announcement(own_mac: MacAddr, target: Ipv6Addr) -> Option<Vec<u8>> {
     let message = discovery_message(ADVERTISEMENT, OVERRIDE, target, TARGET_MAC, own_mac);
-    frame([own_mac, ALL_NODES_MAC], Ipv6 { hop_limit: u8::MAX, ..Ipv6::new(target, ALL_NODES, ICMPV6) }, message)
+    frame(
+        [own_mac, ALL_NODES_MAC],
+        Ipv6 { hop_limit: DISCOVERY_HOP_LIMIT, ..Ipv6::new(target, ALL_NODES, ICMPV6) },
+        message,
+    )
 }
 
 /// A message of neighbour discovery with one option, a MAC address. Its checksum is not set yet.
 fn discovery_message(kind: u8, flags: u8, target: Ipv6Addr, option: u8, mac: MacAddr) -> Vec<u8> {
     let header = [kind, 0, 0, 0, flags, 0, 0, 0];
-    let option_header = [option, 1];
+    let length_in_units = 1;
+    let option_header = [option, length_in_units];
     [&header[..], &target.octets(), &option_header, &mac.0].concat()
 }
 
@@ -164,7 +174,7 @@ fn error_about(packet: &[u8], from: Option<Ipv6Addr>, type_and_code: [u8; 2], mt
 /// The ICMPv6 error about a packet that corresponds to this error of IPv4.
 pub fn error(packet: &[u8], from: Option<Ipv6Addr>, error: Icmpv4Error) -> Option<Outgoing> {
     match error {
-        Icmpv4Error::TimeExceeded => error_about(packet, from, TIME_EXCEEDED, 0),
+        Icmpv4Error::TimeExceeded => error_about(packet, from, TIME_EXCEEDED, NO_MTU),
         Icmpv4Error::FragmentationNeeded { mtu } => error_about(packet, from, TOO_BIG, mtu.max(MIN_MTU)),
     }
 }
@@ -173,7 +183,7 @@ pub fn error(packet: &[u8], from: Option<Ipv6Addr>, error: Icmpv4Error) -> Optio
 pub fn refuse(packet: &[u8]) -> Option<Outgoing> {
     let (Ipv6 { src, dst, next_header, .. }, payload) = Ipv6::parse(packet).ok()?;
     if next_header != TCP {
-        return error_about(packet, None, PORT_UNREACHABLE, 0);
+        return error_about(packet, None, PORT_UNREACHABLE, NO_MTU);
     }
     let reset = reset_segment(dst.into(), src.into(), payload).ok()?;
     routed(Ipv6::new(dst, src, TCP), reset)

@@ -21,6 +21,9 @@ pub use refusal::refuse;
 #[doc(hidden)]
 pub use crate::compat::arp_icmp::*;
 
+/// Length of an Ethernet header without a VLAN tag.
+const ETHERNET_HEADER_LEN: usize = 14;
+
 /// Path of a frame through the switch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Egress {
@@ -40,7 +43,7 @@ pub struct Outgoing {
 impl Outgoing {
     /// A frame for an IPv4 packet that the switch routes. The switch sets the MAC addresses.
     pub fn routed(packet: &[u8]) -> Self {
-        let mut frame = Vec::with_capacity(14 + packet.len());
+        let mut frame = Vec::with_capacity(ETHERNET_HEADER_LEN + packet.len());
         Ethernet { dst: MacAddr::ZERO, src: MacAddr::ZERO, vlan: None, ether_type: ethernet::IPV4 }.emit(&mut frame);
         frame.extend_from_slice(packet);
         Self { egress: Egress::Routed, frame }

@@ -13,8 +13,9 @@ use dmux_wire::{Ethernet, Ipv4, ipv4};
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// Lower bound, so that forged errors cannot reduce packets below the size that every host accepts (RFC 791).
 const MIN_MTU: u16 = 576;
-/// IP protocol number of IPv4 in IPv4.
-const TUNNEL: u8 = 4;
+/// The IP protocol numbers of tunnels.
+const IPV4_IN_IPV4: u8 = 4;
+const IPV6_IN_IPV4: u8 = twin::TUNNEL;
 
 /// Path MTU and expiry by gateway address.
 #[derive(Debug, Default)]
@@ -51,7 +52,7 @@ fn about_tunnel(frame: &[u8], own: Ipv4Addr) -> Option<(Ipv4Addr, u16)> {
     let message = Icmpv4Message::parse(packet.payload).ok()?;
     let Icmpv4Error::FragmentationNeeded { mtu } = message.error else { return None };
     let (quoted, _) = Ipv4::parse_header(message.quoted).ok()?;
-    let is_tunnel = [TUNNEL, twin::TUNNEL].contains(&quoted.header.protocol);
+    let is_tunnel = [IPV4_IN_IPV4, IPV6_IN_IPV4].contains(&quoted.header.protocol);
     if is_tunnel && quoted.header.src == own { Some((quoted.header.dst, mtu)) } else { None }
 }
 
@@ -77,13 +78,13 @@ mod tests {
     fn the_lowest_path_mtu_is_used_until_it_expires() {
         let mut mtus = PathMtus::default();
         let now = Duration::from_secs(5);
-        assert!(mtus.record(now, &error_about(TUNNEL, 1400), OWN));
-        assert!(mtus.record(now, &error_about(TUNNEL, 1450), OWN));
+        assert!(mtus.record(now, &error_about(IPV4_IN_IPV4, 1400), OWN));
+        assert!(mtus.record(now, &error_about(IPV4_IN_IPV4, 1450), OWN));
         assert_eq!(mtus.current(now), ([(PEER, 1400)].into(), Some(now + FORGET_AFTER)));
-        assert!(mtus.record(now, &error_about(TUNNEL, 0), OWN), "a router from before RFC 1191");
+        assert!(mtus.record(now, &error_about(IPV4_IN_IPV4, 0), OWN), "a router from before RFC 1191");
         assert_eq!(mtus.current(now).0, [(PEER, MIN_MTU)].into());
         assert_eq!(mtus.current(now + FORGET_AFTER), ([].into(), None));
         assert!(!mtus.record(now, &error_about(17, 1400), OWN), "about something else");
-        assert!(!mtus.record(now, &error_about(TUNNEL, 1400), PEER), "about another host's packet");
+        assert!(!mtus.record(now, &error_about(IPV4_IN_IPV4, 1400), PEER), "about another host's packet");
     }
 }

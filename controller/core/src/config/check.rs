@@ -22,6 +22,7 @@ impl ControllerConfig {
             return Err("node: 0 is not a node id; give a number from 1".into());
         }
         self.check_gateway()?;
+        // These two conversions are made only for their errors.
         self.members()?;
         self.dmux.to_cluster()?;
         self.site.check_with(next_hop_addresses).map_err(|e| format!("site.{e}"))?;

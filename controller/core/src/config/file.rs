@@ -222,8 +222,8 @@ impl ConfigFile {
         }
 
         let neighbours = self.routing.announce.iter().flat_map(|announce| &announce.neighbours);
-        let of_sessions = neighbours.flat_map(|neighbour| neighbour.source.into_iter().chain([neighbour.address]));
-        let mut taken = of_sessions.chain(self.routing.next_hop_addresses.values().copied());
+        let of_bgp_sessions = neighbours.flat_map(|neighbour| neighbour.source.into_iter().chain([neighbour.address]));
+        let mut taken = of_bgp_sessions.chain(self.routing.next_hop_addresses.values().copied());
         if taken.any(|address| address == own.address) {
             return Err(format!("belongs to a router or to this machine's kernel; {REMEDY}"));
         }

@@ -10,6 +10,9 @@ use serde::Deserialize;
 /// The lifetimes of certificates, in seconds. The shortest leaves time for a renewal to arrive.
 const LIFETIMES_S: std::ops::RangeInclusive<u32> = 60..=3650 * 86_400;
 
+/// Maximum length of a DNS name as text.
+const MAX_DNS_NAME: usize = 253;
+
 /// `[issuer]`
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -27,7 +30,7 @@ impl IssuerConfig {
     /// Checks the values. The error names the key and its correction.
     pub(super) fn check(&self) -> Result<(), String> {
         let is_name = self.host.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
-        if !is_name || !(1..=253).contains(&self.host.len()) {
+        if !is_name || !(1..=MAX_DNS_NAME).contains(&self.host.len()) {
             return Err(format!("host: {:?} is no IPv4 address or DNS name", self.host));
         }
         if !LIFETIMES_S.contains(&self.certificate_lifetime_s) {

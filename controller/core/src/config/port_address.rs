@@ -47,6 +47,7 @@ impl PortAddress {
     pub(super) fn is_of_host(&self) -> bool {
         let host_mask = u32::MAX >> self.network.length();
         let host = self.address.to_bits() & host_mask;
-        host_mask == 1 || (host != 0 && host != host_mask)
+        let has_only_two_addresses = host_mask == 1;
+        has_only_two_addresses || (host != 0 && host != host_mask)
     }
 }

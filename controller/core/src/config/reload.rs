@@ -53,7 +53,7 @@ impl Reload {
         if running.routing.ipv6.is_some() != new.routing.ipv6.is_some() {
             file.routing.ipv6.clone_from(&running.routing.ipv6);
         }
-        if via(running) != via(new) {
+        if announce_via(running) != announce_via(new) {
             file.routing.announce.clone_from(&running.routing.announce);
         }
 
@@ -76,7 +76,7 @@ fn peering_listener(file: &ConfigFile) -> Option<std::net::SocketAddr> {
 }
 
 /// The means of the announcement, if there is one.
-fn via(file: &ConfigFile) -> Option<super::AnnounceVia> {
+fn announce_via(file: &ConfigFile) -> Option<super::AnnounceVia> {
     file.routing.announce.as_ref().map(|announce| announce.via)
 }
 
@@ -107,8 +107,8 @@ fn restart_keys(old: &ConfigFile, new: &ConfigFile) -> Vec<&'static str> {
         ("site.ipv6", old.routing.ipv6.is_some() != new.routing.ipv6.is_some()),
         ("timers", old.timers != new.timers),
         ("site.cpu_port", old.site.cpu_port != new.site.cpu_port),
-        ("announce", via(old).is_some() != via(new).is_some()),
-        ("announce.via", via(old).zip(via(new)).is_some_and(|(old, new)| old != new)),
+        ("announce", announce_via(old).is_some() != announce_via(new).is_some()),
+        ("announce.via", announce_via(old).zip(announce_via(new)).is_some_and(|(old, new)| old != new)),
     ];
     keys.into_iter().filter_map(|(key, has_changed)| has_changed.then_some(key)).collect()
 }

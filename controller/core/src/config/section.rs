@@ -14,11 +14,17 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Deserializer};
 
-use super::{RemoteApiConfig, TlsConfig, one};
+use super::{RemoteApiConfig, TlsConfig, device_id};
 use crate::model::Ipv4Prefix;
 
 /// Defines both structs of each section. The second one reads all keys from one TOML table, and dereferences to the
-/// first.
+/// first. A section is written as follows, and all its fields become public:
+///
+/// ```text
+/// /// The comment of both structs, in one line.
+/// NameConfig { first_key: Type, second_key: Type, }
+/// NameSection { later_key: Option<Type>, }
+/// ```
 macro_rules! sections {
     ($(#[$doc:meta] $first:ident { $($(#[$attribute:meta])* $key:ident: $type:ty,)* }
        $section:ident { $(#[$later_doc:meta])* $later:ident: $later_type:ty, })*) => {$(
@@ -86,7 +92,7 @@ sections! {
         /// `HOST:PORT` of the switch's P4Runtime server.
         p4runtime: String,
         /// P4Runtime device id.
-        #[serde(default = "one")]
+        #[serde(default = "device_id")]
         device_id: u64,
         /// The switch's program, as the common prefix of its files' names. Empty: the built-in one.
         #[serde(default)]

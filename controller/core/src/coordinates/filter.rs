@@ -36,7 +36,7 @@ pub(super) struct PercentileFilter(VecDeque<u64>);
 
 impl PercentileFilter {
     /// Adds a sample and returns the filtered value.
-    pub fn next(&mut self, rtt_us: u64) -> u64 {
+    pub fn add_sample(&mut self, rtt_us: u64) -> u64 {
         if self.0.len() == LINK_WINDOW {
             self.0.pop_front();
         }
@@ -56,7 +56,7 @@ pub(super) struct Publisher {
     next_add: Duration,
     published: Option<Coordinate>,
     /// The earliest time of the next publication.
-    next: Duration,
+    next_publication: Duration,
 }
 
 impl Publisher {
@@ -72,9 +72,10 @@ impl Publisher {
         self.recent.push_back(coordinate);
     }
 
-    /// The coordinate to publish, if one is due. `nearest_us` is the distance to the nearest neighbour.
-    pub fn due(&mut self, now: Duration, nearest_us: Option<u64>) -> Option<Coordinate> {
-        if now < self.next || self.recent.len() < CENTROID_SAMPLES / 2 {
+    /// The coordinate to publish, if one is due. It counts as published from then on. `nearest_us` is the distance to
+    /// the nearest neighbour.
+    pub fn take_due(&mut self, now: Duration, nearest_us: Option<u64>) -> Option<Coordinate> {
+        if now < self.next_publication || self.recent.len() < CENTROID_SAMPLES / 2 {
             return None;
         }
 
@@ -88,12 +89,12 @@ impl Publisher {
         }
 
         self.published = Some(centroid);
-        self.next = now + PUBLISH_EVERY;
+        self.next_publication = now + PUBLISH_EVERY;
         Some(centroid)
     }
 
     /// The last publication failed, so the next one is due without a change.
-    pub fn failed(&mut self) {
+    pub fn on_failure(&mut self) {
         self.published = None;
     }
 

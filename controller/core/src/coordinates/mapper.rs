@@ -23,7 +23,7 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(900);
 struct Link {
     filter: PercentileFilter,
     /// The earliest time of the next sample.
-    next: Duration,
+    next_sample: Duration,
     /// The filtered round trip.
     rtt_us: u64,
 }
@@ -79,6 +79,7 @@ impl Mapper {
         gateways: &[(GatewayId, Option<Coordinate>)],
         all_pairs_up_to: usize,
     ) -> BTreeSet<GatewayId> {
+        // The limit has a hysteresis, so the previous mode matters.
         self.active = by_coordinates(self.active, gateways.len(), all_pairs_up_to);
         if !self.active {
             self.chosen.clear();
@@ -113,11 +114,11 @@ impl Mapper {
             return;
         }
         let link = self.links.entry(to).or_default();
-        if now < link.next {
+        if now < link.next_sample {
             return;
         }
-        link.next = now + SAMPLE_EVERY;
-        link.rtt_us = link.filter.next(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX));
+        link.next_sample = now + SAMPLE_EVERY;
+        link.rtt_us = link.filter.add_sample(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX));
         if let Some(theirs) = theirs {
             self.vivaldi.update(link.rtt_us as f64, theirs);
         }
@@ -130,11 +131,11 @@ impl Mapper {
             return None;
         }
         let nearest = self.links.values().map(|link| link.rtt_us).min();
-        self.publisher.due(now, nearest)
+        self.publisher.take_due(now, nearest)
     }
 
     /// The last publication did not reach the cluster.
     pub fn publish_failed(&mut self) {
-        self.publisher.failed();
+        self.publisher.on_failure();
     }
 }

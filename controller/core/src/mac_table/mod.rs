@@ -97,11 +97,12 @@ enum Source {
 #[derive(Debug)]
 struct LinkTable {
     ports: BTreeSet<PortId>,
+    /// The VLAN on which nothing is learned: see [`LearnError::Provisioned`].
     provisioned: Option<VlanId>,
     /// Addresses of the link, by their last digest.
     by_age: BTreeSet<(DigestTime, LanMac)>,
     /// Limits the addresses that are learned or moved.
-    changes: RateLimiter,
+    learning_limit: RateLimiter,
 }
 
 /// The MAC address table of the access LANs.
@@ -126,7 +127,7 @@ impl MacTable {
                 ports: lan.port_ids().collect(),
                 provisioned: lan.provisioned(),
                 by_age: BTreeSet::new(),
-                changes: RateLimiter::default(),
+                learning_limit: RateLimiter::default(),
             };
             links.insert(index, table);
         }
@@ -175,7 +176,7 @@ impl MacTable {
 
     fn learn_at(&mut self, now: Duration, station: LanMac, port: PortId, source: Source) -> Result<(), LearnError> {
         let capacity = self.capacity_per_link();
-        let links = self.links.len();
+        let link_count = self.links.len();
         let link =
             self.links.get_mut(&station.link).filter(|link| link.ports.contains(&port)).ok_or(LearnError::Port)?;
         if self.own.contains(&station.mac) {
@@ -190,7 +191,7 @@ impl MacTable {
 
         let before = self.known.get(&station).copied();
         let is_new_or_moved = before.is_none_or(|known| known.port != port);
-        if is_new_or_moved && source == Source::Digest && !link.take_token(now, links) {
+        if is_new_or_moved && source == Source::Digest && !link.take_token(now, link_count) {
             return Err(LearnError::Rate);
         }
 
@@ -238,7 +239,8 @@ impl MacTable {
                 continue;
             };
             let station = LanMac { link, vid, mac: dst };
-            // Digests are newer than the switch's entries.
+            // A learned address has two entries: `lan_forward` for frames to it, and `lan_source` for those from it.
+            // Both must exist. And an address that a digest has reported already is newer than the switch's entries.
             if sources.contains(&LanSourceKey { port, vid, src: dst }) && !self.known.contains_key(&station) {
                 // The next write deletes rejected entries from the switch.
                 let _ = self.learn_at(now, station, port, Source::Restored);
@@ -253,10 +255,10 @@ impl MacTable {
 }
 
 impl LinkTable {
-    /// Whether the rate limit allows one more change. Each of `links` has an equal share.
-    fn take_token(&mut self, now: Duration, links: usize) -> bool {
+    /// Whether the rate limit allows one more change. Each access link has an equal share.
+    fn take_token(&mut self, now: Duration, link_count: usize) -> bool {
         let interval = Duration::from_secs(1) / LEARN_PER_SECOND;
-        self.changes.admits(now, interval * links.max(1) as u32, interval * LEARN_BURST)
+        self.learning_limit.admits(now, interval * link_count.max(1) as u32, interval * LEARN_BURST)
     }
 }
 

@@ -18,6 +18,14 @@ use crate::arp_icmp::{Egress, Outgoing, icmpv6};
 use crate::site::SiteConfig;
 use crate::site::ipv6::{Ipv6NextHop, Ipv6Route, Ipv6Site, SHARES, link_local};
 
+/// The next hops that may get flows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Usable {
+    Reachable,
+    /// Unreachable ones too, as a last resort.
+    NotDead,
+}
+
 /// Resolves the next hops of `[site.ipv6]` that have an address in place of a MAC address.
 #[derive(Debug, Default)]
 pub struct Ipv6Resolver {
@@ -68,7 +76,7 @@ impl Ipv6Resolver {
         for neighbour in &mut self.neighbours {
             if !is_usable(neighbour.port) {
                 neighbour.pause();
-            } else if let Some(to) = neighbour.request(now) {
+            } else if let Some(to) = neighbour.advance(now) {
                 let frame = icmpv6::solicitation((neighbour.port_mac, neighbour.own), (to, neighbour.address));
                 frames.extend(frame.map(|frame| Outgoing { egress: Egress::Port(neighbour.port), frame }));
             }
@@ -126,14 +134,15 @@ impl Ipv6Resolver {
     pub fn routes(&self, ports_down: &BTreeSet<u16>) -> Vec<Ipv6Route> {
         let mut routes = Vec::new();
         for (prefix, hops) in self.site.routes() {
-            let has_reachable = hops
-                .iter()
-                .any(|(name, hop)| !ports_down.contains(&hop.port) && self.mac_of(name, hop, false).is_some());
+            let has_reachable = hops.iter().any(|(name, hop)| {
+                !ports_down.contains(&hop.port) && self.mac_of(name, hop, Usable::Reachable).is_some()
+            });
+            let usable = if has_reachable { Usable::Reachable } else { Usable::NotDead };
 
             // The route by each next hop, or `None` if that cannot be used.
             let mut by_hop = Vec::new();
             for (name, hop) in hops {
-                let mac = if ports_down.contains(&hop.port) { None } else { self.mac_of(name, hop, !has_reachable) };
+                let mac = if ports_down.contains(&hop.port) { None } else { self.mac_of(name, hop, usable) };
                 by_hop.push(mac.map(|mac| Ipv6Route { prefix, share: 0, port: hop.port, mac, mtu: hop.mtu }));
             }
 
@@ -148,13 +157,13 @@ impl Ipv6Resolver {
         routes
     }
 
-    /// The MAC address of a next hop that can be used. As a last resort, an unreachable one can.
-    fn mac_of(&self, name: &str, hop: &Ipv6NextHop, is_last_resort: bool) -> Option<MacAddr> {
+    /// The MAC address of a next hop that can be used. One with a configured MAC address always can.
+    fn mac_of(&self, name: &str, hop: &Ipv6NextHop, usable: Usable) -> Option<MacAddr> {
         if hop.mac.is_some() {
             return hop.mac;
         }
         let neighbour = self.neighbours.iter().find(|known| known.name == name)?;
-        let is_usable = neighbour.state == State::Reachable || (is_last_resort && neighbour.may_be_alive());
+        let is_usable = neighbour.state == State::Reachable || (usable == Usable::NotDead && neighbour.may_be_alive());
         if is_usable { neighbour.mac } else { None }
     }
 }

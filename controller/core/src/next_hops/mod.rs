@@ -191,7 +191,7 @@ impl Resolver {
 
             let before = neighbour.resolution();
             let mut has_missed_first_round = false;
-            if let Some(to) = neighbour.request(now) {
+            if let Some(to) = neighbour.advance(now) {
                 let frame = request(neighbour.port_mac, neighbour.own, neighbour.address, to);
                 frames.push(Outgoing { egress: Egress::Port(neighbour.port), frame });
                 has_missed_first_round = neighbour.has_just_missed_first_round();

@@ -78,7 +78,7 @@ pub(super) struct Neighbour<A> {
     pub since: Duration,
     /// Time of its last answer to this process.
     pub answered_at: Option<Duration>,
-    /// When to call [`Self::request`]: for the next request, or earlier if the silence changes the verdict before.
+    /// When to call [`Self::advance`]: for the next request, or earlier if the silence changes the verdict before.
     /// `None` while the port is unusable.
     pub next_call: Option<Duration>,
     /// Times the silence since the first unanswered request, and allows a margin for what recent answers took.
@@ -87,7 +87,7 @@ pub(super) struct Neighbour<A> {
     /// that.
     is_dead: bool,
     /// Requests since the last answer.
-    unanswered: u8,
+    unanswered_requests: u8,
     /// When to send the next request; `None` while the port is unusable.
     next_request: Option<Duration>,
     /// A different station that answered a broadcast. It replaces the held one if that stays silent.
@@ -117,7 +117,7 @@ impl<A: Clone> Neighbour<A> {
             next_call: None,
             liveness: Liveness::new(patience(ANSWER_TIMEOUT * u32::from(REQUESTS_PER_ROUND))),
             is_dead: false,
-            unanswered: 0,
+            unanswered_requests: 0,
             next_request: None,
             candidate: None,
             is_duplicate_reported: false,
@@ -143,19 +143,19 @@ impl<A: Clone> Neighbour<A> {
 
     /// Whether it may still answer its first requests.
     pub fn is_resolving(&self) -> bool {
-        self.state == State::Resolving && self.next_request.is_some() && self.unanswered <= REQUESTS_PER_ROUND
+        self.state == State::Resolving && self.next_request.is_some() && self.unanswered_requests <= REQUESTS_PER_ROUND
     }
 
     /// Whether it has never answered, and the request that was just sent is the first after a whole round.
     pub fn has_just_missed_first_round(&self) -> bool {
-        self.state == State::Resolving && self.unanswered == REQUESTS_PER_ROUND + 1
+        self.state == State::Resolving && self.unanswered_requests == REQUESTS_PER_ROUND + 1
     }
 
     /// What the requests of this process have shown.
     pub fn contact(&self) -> Contact {
         match self.answered_at {
             Some(at) => Contact::AnsweredAt(at),
-            None if self.unanswered > ABSENT_AFTER => Contact::Absent,
+            None if self.unanswered_requests > ABSENT_AFTER => Contact::Absent,
             None => Contact::Awaited,
         }
     }
@@ -171,7 +171,7 @@ impl<A: Clone> Neighbour<A> {
             self.mac = Some(mac);
             self.state = State::Reachable;
             self.since = now;
-            // The next call of `request` then begins a new round, which checks the adopted address.
+            // The next call of `advance` then begins a new round, which checks the adopted address.
             self.pause();
         }
     }
@@ -180,7 +180,7 @@ impl<A: Clone> Neighbour<A> {
     pub fn pause(&mut self) {
         self.next_call = None;
         self.next_request = None;
-        self.unanswered = 0;
+        self.unanswered_requests = 0;
         self.candidate = None;
         self.liveness.suspend();
     }
@@ -191,7 +191,7 @@ impl<A: Clone> Neighbour<A> {
     }
 
     /// Judges the next hop. Returns the destination of the next request if it is due.
-    pub fn request(&mut self, now: Duration) -> Option<MacAddr> {
+    pub fn advance(&mut self, now: Duration) -> Option<MacAddr> {
         // If this call is late, the controller's own delay must not count as the next hop's silence.
         self.liveness.woke(now, self.next_call.unwrap_or(now));
         let is_due = now >= *self.next_request.get_or_insert(now);
@@ -199,11 +199,11 @@ impl<A: Clone> Neighbour<A> {
         let mut destination = None;
         if is_due && let Some(mac) = self.candidate.take() {
             // The held station has not answered in time, so the candidate replaces it.
-            self.answered(now, mac);
+            self.make_reachable(now, mac);
         } else {
             self.judge(now);
             if is_due {
-                destination = Some(self.ask(now));
+                destination = Some(self.record_request(now));
             }
         }
 
@@ -222,12 +222,13 @@ impl<A: Clone> Neighbour<A> {
     }
 
     /// Records a request, and schedules the next one. Returns the request's destination.
-    fn ask(&mut self, now: Duration) -> MacAddr {
-        let is_unicast_enough = self.state == State::Reachable && self.unanswered < UNICAST_REQUESTS;
-        self.unanswered = self.unanswered.saturating_add(1);
+    fn record_request(&mut self, now: Duration) -> MacAddr {
+        let is_unicast_enough = self.state == State::Reachable && self.unanswered_requests < UNICAST_REQUESTS;
+        self.unanswered_requests = self.unanswered_requests.saturating_add(1);
         self.liveness.asked(now);
 
-        let pause = if self.unanswered <= REQUESTS_PER_ROUND || self.may_be_alive() {
+        // Retries are quick while they may still prevent a verdict, and back off towards the usual interval.
+        let pause = if self.unanswered_requests <= REQUESTS_PER_ROUND || self.may_be_alive() {
             self.liveness.retry_interval(now, Backoff { min: self.answer_timeout(), max: REQUEST_INTERVAL })
         } else {
             REQUEST_INTERVAL
@@ -250,8 +251,8 @@ impl<A: Clone> Neighbour<A> {
     /// # Errors
     /// The reply was not asked for, or two stations answer.
     pub fn on_reply(&mut self, now: Duration, mac: MacAddr) -> Result<(), ReplyError> {
-        let is_pending = self.unanswered > 0 && self.next_request.is_some();
-        let is_broadcast = self.state != State::Reachable || self.unanswered > UNICAST_REQUESTS;
+        let is_pending = self.unanswered_requests > 0 && self.next_request.is_some();
+        let is_broadcast = self.state != State::Reachable || self.unanswered_requests > UNICAST_REQUESTS;
         match self.mac {
             // A different station may take over only in answer to a broadcast, and only if no third one has answered.
             Some(held) if held != mac => {
@@ -262,15 +263,15 @@ impl<A: Clone> Neighbour<A> {
                     self.next_request = self.next_request.min(Some(now + self.answer_timeout()));
                     return Ok(());
                 }
-                Err(self.duplicate(held, mac))
+                Err(self.report_duplicate(held, mac))
             }
             _ if !is_pending => Err(ReplyError::Unsolicited),
             // The held station, or the first one ever. Its answer counts even if a candidate makes it a duplicate.
             _ => {
                 let candidate = self.candidate.take();
-                self.answered(now, mac);
+                self.make_reachable(now, mac);
                 match candidate {
-                    Some(other) => Err(self.duplicate(mac, other)),
+                    Some(other) => Err(self.report_duplicate(mac, other)),
                     None => Ok(()),
                 }
             }
@@ -278,8 +279,9 @@ impl<A: Clone> Neighbour<A> {
     }
 
     /// Makes the station with this MAC address the held one, and reachable.
-    fn answered(&mut self, now: Duration, mac: MacAddr) {
-        // A station that is new here has not been slow, only absent.
+    fn make_reachable(&mut self, now: Duration, mac: MacAddr) {
+        // Both calls end the silence. `answered_any` also takes its length as a response time, which would be wrong for
+        // a station that is new here: that has not been slow, only absent.
         if self.mac == Some(mac) {
             self.liveness.answered_any(now);
         } else {
@@ -293,13 +295,13 @@ impl<A: Clone> Neighbour<A> {
         }
         self.answered_at = Some(now);
         self.is_dead = false;
-        self.unanswered = 0;
+        self.unanswered_requests = 0;
         self.next_request = Some(now + REQUEST_INTERVAL);
         self.next_call = self.next_request;
     }
 
     /// The error for two stations with one address. It names them only the first time.
-    fn duplicate(&mut self, held: MacAddr, other: MacAddr) -> ReplyError {
+    fn report_duplicate(&mut self, held: MacAddr, other: MacAddr) -> ReplyError {
         if self.is_duplicate_reported {
             return ReplyError::Unsolicited;
         }

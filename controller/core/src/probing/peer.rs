@@ -45,7 +45,7 @@ pub(super) struct ProbeSchedule {
 #[derive(Debug, Clone, Copy)]
 struct OutstandingProbe {
     sequence: u32,
-    at: Duration,
+    sent_at: Duration,
     deadline: Duration,
     overdue: bool,
     /// A later probe was answered: this one is lost, but the peer is not silent.
@@ -72,7 +72,7 @@ pub(super) struct Peer {
     /// The next probe is an extra one, as a reference peer.
     pub is_reference_peer: bool,
     /// Time of the last reply.
-    pub heard: Option<Duration>,
+    pub last_reply_at: Option<Duration>,
     /// Time of the first probe after the last reply.
     unanswered_since: Option<Duration>,
     outstanding: VecDeque<OutstandingProbe>,
@@ -82,7 +82,7 @@ pub(super) struct Peer {
     window_minimum: Option<Duration>,
     window_end: Duration,
     /// The smoothed round trip between the switches.
-    smoothed: Duration,
+    smoothed_rtt: Duration,
     samples: u32,
     loss: Loss,
     /// Consecutive probes lost while other peers answered.
@@ -106,13 +106,13 @@ impl Peer {
             watched: false,
             next_probe,
             is_reference_peer: false,
-            heard: None,
+            last_reply_at: None,
             unanswered_since: None,
             outstanding: VecDeque::new(),
             response_time: ResponseTime::default(),
             window_minimum: None,
             window_end: Duration::ZERO,
-            smoothed: Duration::ZERO,
+            smoothed_rtt: Duration::ZERO,
             samples: 0,
             loss: Loss::default(),
             missed: 0,
@@ -144,14 +144,14 @@ impl Peer {
         if self.samples < MIN_SAMPLES {
             return None;
         }
-        let rtt_us = u32::try_from(self.smoothed.as_micros()).unwrap_or(u32::MAX);
+        let rtt_us = u32::try_from(self.smoothed_rtt.as_micros()).unwrap_or(u32::MAX);
         Some((rtt_us, self.loss.permille()))
     }
 
     /// The state for the prober's callers.
     pub fn view(&self) -> PeerView {
         PeerView {
-            rtt: (self.samples >= MIN_SAMPLES).then_some(self.smoothed),
+            rtt: (self.samples >= MIN_SAMPLES).then_some(self.smoothed_rtt),
             loss_permille: self.loss.permille(),
             distance: self.distance_us.map(Duration::from_micros),
             reachable: self.reachable,
@@ -169,21 +169,21 @@ impl Peer {
 
     /// Timeout of the first unanswered probe.
     pub fn next_deadline(&self) -> Option<Duration> {
-        self.outstanding.iter().filter(|sent| !sent.overdue).map(|sent| sent.deadline).min()
+        self.outstanding.iter().filter(|probe| !probe.overdue).map(|probe| probe.deadline).min()
     }
 
     /// Whether a reply with this sequence number is accepted.
     pub fn awaits(&self, sequence: u32) -> bool {
-        self.outstanding.iter().any(|sent| sent.sequence == sequence)
+        self.outstanding.iter().any(|probe| probe.sequence == sequence)
     }
 
     /// The time of the last outstanding probe or of the last reply, whichever is later.
     pub fn last_sent(&self) -> Option<Duration> {
-        self.outstanding.back().map(|sent| sent.at).max(self.heard)
+        self.outstanding.back().map(|probe| probe.sent_at).max(self.last_reply_at)
     }
 
     /// Records a probe that is sent now.
-    pub fn sent(&mut self, now: Duration, sequence: u32) {
+    pub fn record_probe(&mut self, now: Duration, sequence: u32) {
         while self.outstanding.len() >= MAX_OUTSTANDING {
             self.outstanding.pop_front();
         }
@@ -191,7 +191,7 @@ impl Peer {
         let is_reference = std::mem::take(&mut self.is_reference_peer);
         self.outstanding.push_back(OutstandingProbe {
             sequence,
-            at: now,
+            sent_at: now,
             deadline,
             overdue: false,
             answered_later: false,
@@ -203,9 +203,9 @@ impl Peer {
     /// Extends the deadlines after the controller stalled for `late`, until now, so that waiting replies can still be
     /// read.
     pub fn extend_deadlines(&mut self, now: Duration, late: Duration) {
-        for sent in self.outstanding.iter_mut().filter(|sent| !sent.overdue) {
-            sent.at += late;
-            sent.deadline = (sent.deadline + late).max(now + MIN_ALLOWANCE);
+        for probe in self.outstanding.iter_mut().filter(|probe| !probe.overdue) {
+            probe.sent_at += late;
+            probe.deadline = (probe.deadline + late).max(now + MIN_ALLOWANCE);
         }
         self.unanswered_since = self.unanswered_since.map(|since| since + late);
     }
@@ -235,14 +235,15 @@ impl Peer {
     fn mark_overdue(&mut self, now: Duration, interval: Duration, other_heard_at: Option<Duration>) -> Overdue {
         let misses_before = (self.missed, self.missed_without_reference);
         let mut lost = 0;
-        for sent in self.outstanding.iter_mut().filter(|sent| !sent.overdue && sent.deadline <= now) {
-            sent.overdue = true;
-            if sent.is_reference {
+        for probe in self.outstanding.iter_mut().filter(|probe| !probe.overdue && probe.deadline <= now) {
+            probe.overdue = true;
+            if probe.is_reference {
                 continue;
             }
 
-            let has_reference = other_heard_at.is_some_and(|heard| heard + interval > sent.at);
-            if sent.answered_later {
+            // Another peer has replied since about the time of this probe.
+            let has_reference = other_heard_at.is_some_and(|heard| heard + interval > probe.sent_at);
+            if probe.answered_later {
                 lost += 1;
             } else if has_reference {
                 self.missed = self.missed.saturating_add(1);
@@ -270,6 +271,7 @@ impl Peer {
         let loss = f64::from(self.loss.permille()) / 1000.0;
         let mut needed = misses;
         let mut chance = loss.powf(f64::from(misses));
+        // `MAX_MISSES` is no number of misses, but a factor for the configured number.
         while chance > MAX_FALSE_ALARM_PROBABILITY && needed < misses.saturating_mul(MAX_MISSES) {
             chance *= loss;
             needed += 1;
@@ -279,11 +281,11 @@ impl Peer {
 
     /// Handles the reply to a probe, with the round trip between the switches as `sample`. `None` if no such probe is
     /// outstanding; otherwise whether the distance or the reachability has changed.
-    pub fn reply(&mut self, now: Duration, sequence: u32, sample: Duration, window: Duration) -> Option<bool> {
-        let sent = self.take_outstanding(sequence)?;
-        self.response_time.add_round_trip(now, now.saturating_sub(sent.at));
-        self.heard = Some(now);
-        self.unanswered_since = self.outstanding.iter().find(|sent| !sent.answered_later).map(|sent| sent.at);
+    pub fn on_reply(&mut self, now: Duration, sequence: u32, sample: Duration, window: Duration) -> Option<bool> {
+        let probe = self.take_outstanding(sequence)?;
+        self.response_time.add_round_trip(now, now.saturating_sub(probe.sent_at));
+        self.last_reply_at = Some(now);
+        self.unanswered_since = self.outstanding.iter().find(|probe| !probe.answered_later).map(|probe| probe.sent_at);
         let missed = std::mem::take(&mut self.missed);
         self.missed_without_reference = 0;
 
@@ -311,18 +313,18 @@ impl Peer {
 
     /// Removes an answered probe, and notes in the older ones that a later probe was answered.
     fn take_outstanding(&mut self, sequence: u32) -> Option<OutstandingProbe> {
-        let position = self.outstanding.iter().position(|sent| sent.sequence == sequence)?;
+        let position = self.outstanding.iter().position(|probe| probe.sequence == sequence)?;
         let answered = self.outstanding.remove(position)?;
 
         // Older probes that are overdue are dropped. The others may still be answered.
         let mut index = 0;
-        self.outstanding.retain(|sent| {
+        self.outstanding.retain(|probe| {
             let is_older = index < position;
             index += 1;
-            !(is_older && sent.overdue)
+            !(is_older && probe.overdue)
         });
         for other in &mut self.outstanding {
-            if other.at < answered.at {
+            if other.sent_at < answered.sent_at {
                 other.answered_later = true;
             }
         }
@@ -336,11 +338,11 @@ impl Peer {
         self.samples = self.samples.saturating_add(1);
         if self.samples <= MIN_SAMPLES {
             // The minimum of the first samples, which include start-up delays.
-            self.smoothed = least;
+            self.smoothed_rtt = least;
             self.window_minimum = (self.samples < MIN_SAMPLES).then_some(least);
             self.window_end = now + window;
         } else if now >= self.window_end {
-            self.smoothed = smoothed_rtt(self.smoothed, least);
+            self.smoothed_rtt = smoothed_rtt(self.smoothed_rtt, least);
             self.window_minimum = None;
             self.window_end = now + window;
         } else {

@@ -23,6 +23,13 @@ use super::{
 };
 use crate::model::{Latency, LatencySample};
 
+/// How often a peer is probed.
+#[derive(Debug, Clone, Copy)]
+enum Pace {
+    Watched,
+    Usual,
+}
+
 /// Sends probes to every peer in turn and evaluates the replies. See the [module](super).
 #[derive(Debug)]
 pub struct Prober {
@@ -33,7 +40,7 @@ pub struct Prober {
     sequence: u64,
     next_report: Duration,
     /// Time of the next call of `tick`.
-    due: Option<Duration>,
+    next_tick: Option<Duration>,
     limiter: RateLimiter,
     /// Factor by which all intervals are stretched to respect the rate limit, in thousandths; at least 1000.
     stretch_permille: u32,
@@ -51,7 +58,7 @@ impl Prober {
             peers: BTreeMap::new(),
             sequence: seed,
             next_report: Duration::ZERO,
-            due: None,
+            next_tick: None,
             limiter: RateLimiter::default(),
             stretch_permille: 1000,
             version: 0,
@@ -75,7 +82,7 @@ impl Prober {
         }
         if changed || !old.is_empty() {
             self.version += 1;
-            self.due = None;
+            self.next_tick = None;
             self.update_stretch();
         }
     }
@@ -99,18 +106,18 @@ impl Prober {
         self.update_stretch();
 
         // A peer that is newly watched does not wait for the rest of its long interval.
-        let soon = now + self.schedule(true).interval;
+        let soon = now + self.schedule(Pace::Watched).interval;
         for id in newly {
             if let Some(peer) = self.peers.get_mut(&id) {
                 peer.next_probe = peer.next_probe.min(soon);
             }
         }
-        self.due = self.due.min(self.next_deadline());
+        self.next_tick = self.next_tick.min(self.next_deadline());
     }
 
     /// The probes that are due, and the time of the next call; `None` without peers.
     pub fn tick(&mut self, now: Duration) -> (Vec<ProbeRequest>, Option<Duration>) {
-        self.detect_stall(now);
+        self.allow_for_stall(now);
         self.expire_probes(now);
         self.probe_reference_peers();
 
@@ -123,9 +130,9 @@ impl Prober {
             .collect();
         waiting.sort_unstable();
 
-        let slow = self.schedule(false);
-        let fast = self.schedule(true);
-        let mut due = Vec::new();
+        let slow = self.schedule(Pace::Usual);
+        let fast = self.schedule(Pace::Watched);
+        let mut requests = Vec::new();
         for (.., to) in waiting {
             if now < self.limiter.available_at(BURST) {
                 break;
@@ -135,13 +142,13 @@ impl Prober {
             // A secret seed makes the numbers unpredictable enough, because an attacker does not see the path.
             self.sequence = splitmix::mix(self.sequence);
             let sequence = (self.sequence >> 32) as u32;
-            peer.sent(now, sequence);
+            peer.record_probe(now, sequence);
             peer.next_probe = now + if peer.watched { fast.interval } else { slow.interval };
-            due.push(ProbeRequest { to, address: peer.address, sequence });
+            requests.push(ProbeRequest { to, address: peer.address, sequence });
         }
 
-        self.due = self.next_deadline();
-        (due, self.due)
+        self.next_tick = self.next_deadline();
+        (requests, self.next_tick)
     }
 
     /// Handles a reply that the switch punted. Returns the peer and the sample.
@@ -152,20 +159,20 @@ impl Prober {
         sequence: u32,
         stamps: &Stamps,
     ) -> Result<(GatewayId, Duration), ProbeError> {
-        self.detect_stall(now);
+        self.allow_for_stall(now);
         let unexpected = ProbeError::Unexpected { from, sequence };
         let sample = stamps.round_trip();
-        let last_reply = self.peers.values().filter_map(|peer| peer.heard).max();
+        let last_reply = self.peers.values().filter_map(|peer| peer.last_reply_at).max();
         let (&id, peer) = self.peers.iter_mut().find(|(_, peer)| peer.address == from).ok_or(unexpected.clone())?;
 
         // Check the stamps only if the reply is expected, and complete the probe only if they are valid.
-        let window = self.timers.interval;
+        let smoothing_window = self.timers.interval;
         let sample = match sample {
             Ok(sample) => sample,
             Err(impossible) if peer.awaits(sequence) => return Err(impossible),
             Err(_) => return Err(unexpected),
         };
-        let changed = peer.reply(now, sequence, sample, window).ok_or(unexpected)?;
+        let changed = peer.on_reply(now, sequence, sample, smoothing_window).ok_or(unexpected)?;
         if changed {
             self.version += 1;
         }
@@ -181,6 +188,7 @@ impl Prober {
         let silence = last_reply.map_or(Duration::ZERO, |at| now.saturating_sub(at));
         if silence > 3 * self.timers.watch_interval + MIN_ALLOWANCE {
             for peer in self.peers.values_mut() {
+                // Each deadline becomes at least `MIN_ALLOWANCE` from now.
                 peer.extend_deadlines(now, Duration::ZERO);
             }
         }
@@ -195,7 +203,7 @@ impl Prober {
     /// The probed gateways, each with the time of its last reply.
     #[doc(hidden)]
     pub fn last_replies(&self) -> impl Iterator<Item = (GatewayId, Option<Duration>)> {
-        self.peers.iter().map(|(&id, peer)| (id, peer.heard))
+        self.peers.iter().map(|(&id, peer)| (id, peer.last_reply_at))
     }
 
     /// Changes with every change of a distance or reachability in [`view`](Self::view).
@@ -206,7 +214,7 @@ impl Prober {
     /// Maximum time from a watched peer's failure until it counts as unreachable, if the prober is not late and other
     /// peers answer: the misses, and the allowance of the last.
     pub fn detects_within(&self, peer: GatewayId) -> Option<Duration> {
-        let ProbeSchedule { interval, misses, .. } = self.schedule(true);
+        let ProbeSchedule { interval, misses, .. } = self.schedule(Pace::Watched);
         let peer = self.peers.get(&peer)?;
         Some(interval * peer.required_misses(misses) + peer.allowance(peer.last_sent().unwrap_or_default()))
     }
@@ -248,9 +256,11 @@ impl Prober {
     }
 
     /// The interval and the permitted misses of watched peers, or of the others.
-    fn schedule(&self, watched: bool) -> ProbeSchedule {
-        let interval = if watched { self.timers.watch_interval } else { self.timers.interval };
-        let misses = if watched { self.timers.watch_misses } else { self.timers.misses };
+    fn schedule(&self, pace: Pace) -> ProbeSchedule {
+        let (interval, misses) = match pace {
+            Pace::Watched => (self.timers.watch_interval, self.timers.watch_misses),
+            Pace::Usual => (self.timers.interval, self.timers.misses),
+        };
         ProbeSchedule {
             interval: interval.saturating_mul(self.stretch_permille) / 1000,
             misses,
@@ -270,34 +280,34 @@ impl Prober {
     }
 
     /// Handles a late call: replies could not be read since the call was due.
-    fn detect_stall(&mut self, now: Duration) {
-        let late = self.due.map_or(Duration::ZERO, |due| now.saturating_sub(due));
+    fn allow_for_stall(&mut self, now: Duration) {
+        let late = self.next_tick.map_or(Duration::ZERO, |due| now.saturating_sub(due));
         if late > STALL_THRESHOLD {
             for peer in self.peers.values_mut() {
                 peer.extend_deadlines(now, late);
             }
-            self.due = Some(now);
+            self.next_tick = Some(now);
         }
     }
 
     /// Counts the probes that have timed out, at all peers.
     fn expire_probes(&mut self, now: Duration) {
         // The last two peers that replied: for each peer, one of them is a different peer.
-        let mut heard: [Option<(Duration, GatewayId)>; 2] = [None; 2];
+        let mut latest_replies: [Option<(Duration, GatewayId)>; 2] = [None; 2];
         for (&id, peer) in &self.peers {
-            let this = peer.heard.map(|at| (at, id));
-            if this > heard[0] {
-                heard = [this, heard[0]];
-            } else if this > heard[1] {
-                heard[1] = this;
+            let this = peer.last_reply_at.map(|at| (at, id));
+            if this > latest_replies[0] {
+                latest_replies = [this, latest_replies[0]];
+            } else if this > latest_replies[1] {
+                latest_replies[1] = this;
             }
         }
 
-        let slow = self.schedule(false);
-        let fast = self.schedule(true);
+        let slow = self.schedule(Pace::Usual);
+        let fast = self.schedule(Pace::Watched);
         for (&id, peer) in &mut self.peers {
-            let others = heard.iter().flatten().find(|(_, other)| *other != id).map(|(at, _)| *at);
-            let changed = peer.expire_probes(now, if peer.watched { fast } else { slow }, others);
+            let other_heard_at = latest_replies.iter().flatten().find(|(_, other)| *other != id).map(|(at, _)| *at);
+            let changed = peer.expire_probes(now, if peer.watched { fast } else { slow }, other_heard_at);
             if changed {
                 self.version += 1;
             }
@@ -313,7 +323,7 @@ impl Prober {
             self.peers.iter().filter(|(_, peer)| !peer.watched && peer.is_reachable() && peer.measured().is_some());
         let mut candidates: Vec<_> = candidates.map(|(&id, peer)| (peer.measured(), id)).collect();
         candidates.sort_unstable();
-        let interval = self.schedule(true).interval;
+        let interval = self.schedule(Pace::Watched).interval;
         for (_, id) in candidates.into_iter().take(REFERENCE_PEERS) {
             if let Some(peer) = self.peers.get_mut(&id)
                 && let Some(last) = peer.last_sent()

@@ -27,6 +27,8 @@ pub const VITAL_PERCENT: u32 = 5;
 /// The part of an uplink that best-effort packets get in any case, also beside metalinks that are full of short
 /// packets.
 pub const BEST_EFFORT_PERCENT: u32 = 10;
+/// The queue with the lowest priority.
+const BEST_EFFORT_QUEUE: u32 = 0;
 /// The part of an uplink that a software switch leaves idle. The kernel sends BFD, BGP and Raft beside the switch, and
 /// on a line that the switch fills they would wait in a queue that knows no priorities.
 const KERNEL_PERCENT: u32 = 2;
@@ -65,7 +67,7 @@ pub struct Line {
 /// The lines that metalinks use, and those with one of the configured `rates`, by port.
 pub fn lines(site: &SiteConfig, rates: &BTreeMap<u16, u64>, model: &Model, gateway: GatewayId) -> BTreeMap<u16, Line> {
     let mut lines = BTreeMap::<u16, Line>::new();
-    let mut all = 0_u64;
+    let mut total_promised = 0_u64;
     for metalink in model.metalinks_of(gateway) {
         let port = metalink.endpoint.port;
         if !site.access_links.iter().any(|link| link.ports.contains(&port)) {
@@ -75,13 +77,13 @@ pub fn lines(site: &SiteConfig, rates: &BTreeMap<u16, u64>, model: &Model, gatew
         line.promised = line.promised.saturating_add(metalink.rate);
         // This is calculated anew for each metalink, so the final value is that for the sum of all.
         line.rate = model.access_link(&metalink.link).map(|link| lan_rate(link, line.promised));
-        all = all.saturating_add(metalink.rate);
+        total_promised = total_promised.saturating_add(metalink.rate);
     }
 
     // Routes may send all metalinks over any one uplink.
-    if all > 0 {
+    if total_promised > 0 {
         let uplinks = site.ports.iter().filter(|port| port.role == PortRole::Wan);
-        lines.extend(uplinks.map(|port| (port.number, Line { rate: None, promised: all })));
+        lines.extend(uplinks.map(|port| (port.number, Line { rate: None, promised: total_promised })));
     }
     for (port, rate) in rates {
         lines.entry(*port).or_default().rate = Some(*rate);
@@ -144,7 +146,7 @@ impl Line {
             reserves.of_queues.insert(queue.into(), VITAL_PERCENT);
         }
         if site.ports.iter().any(|known| known.number == port && known.role == PortRole::Wan) {
-            reserves.of_queues.insert(0, BEST_EFFORT_PERCENT);
+            reserves.of_queues.insert(BEST_EFFORT_QUEUE, BEST_EFFORT_PERCENT);
             reserves.of_kernel = KERNEL_PERCENT;
         }
         reserves

@@ -135,7 +135,7 @@ impl<'a> NextHopCells<'a> {
                 [name] => single.get(name.as_str()).copied(),
                 names => {
                     let members = names.iter().filter_map(|name| Some(this.cell(name, site.next_hops.get(name)?)));
-                    this.group(members.collect())
+                    this.append_group(members.collect())
                 }
             };
             if let Some(target) = target {
@@ -150,14 +150,14 @@ impl<'a> NextHopCells<'a> {
     }
 
     /// Appends the cells of an ECMP group; `None` if it has no members.
-    fn group(&mut self, members: Vec<Cell<'a>>) -> Option<Target> {
+    fn append_group(&mut self, members: Vec<Cell<'a>>) -> Option<Target> {
         let best = members.iter().map(|member| member.usability).min()?;
         let size = if members.len().is_power_of_two() {
             members.len()
         } else {
             (members.len() * CELLS_PER_MEMBER).next_power_of_two()
         };
-        let first = self.last().saturating_add(1);
+        let first = self.last_number().saturating_add(1);
 
         // The cells go to the members in turn. Each usable member starts with the number that it gets that way.
         let mut usable = Vec::new();
@@ -180,7 +180,7 @@ impl<'a> NextHopCells<'a> {
     }
 
     /// The number of the last cell.
-    fn last(&self) -> u16 {
+    fn last_number(&self) -> u16 {
         u16::try_from(self.cells.len()).unwrap_or(u16::MAX)
     }
 

@@ -108,9 +108,9 @@ impl MeterRate {
     /// Whether this may be a target's rounding of `wanted`. Hardware meters have mantissas of a few bits, and their
     /// bursts are often powers of two.
     pub fn rounds(&self, wanted: &Self) -> bool {
-        let off = self.per_second.abs_diff(wanted.per_second);
+        let deviation = self.per_second.abs_diff(wanted.per_second);
         let bursts = wanted.burst / 2..=wanted.burst.saturating_mul(2);
-        off <= wanted.per_second / 16 && bursts.contains(&self.burst)
+        deviation <= wanted.per_second / 16 && bursts.contains(&self.burst)
     }
 }
 

@@ -61,6 +61,7 @@ impl Target {
     /// The request that reads all of it. P4Runtime asks for a direct resource by an empty message in its place.
     pub fn request(self, counters: Counters) -> Entity {
         let (mut entry, has_counter) = match self {
+            // The id 0 stands for all groups.
             Self::MulticastGroups => return multicast_group(0, &[]).into(),
             Self::Meter { id } => return v1::MeterEntry { meter_id: id, ..Default::default() }.into(),
             Self::Table { id, has_meter, has_counter, .. } => {
@@ -145,6 +146,7 @@ pub(super) fn comparable(target: Target, entity: EntityBody) -> Option<EntityBod
         (Target::DefaultAction { .. }, EntityBody::TableEntry(entry)) if entry.is_default_action => {
             Some(EntityBody::TableEntry(TableEntry { meter_config: None, ..comparable_entry(entry) }))
         }
+        // A cell without rates counts as absent.
         (Target::Meter { .. }, EntityBody::MeterEntry(cell)) if cell.config.is_some() => {
             Some(EntityBody::MeterEntry(v1::MeterEntry { counter_data: None, ..cell }))
         }

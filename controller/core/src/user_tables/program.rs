@@ -116,7 +116,7 @@ impl<'a> Program<'a> {
         match (&entry.key, &mut entity) {
             (EntryKey::Table { table, .. } | EntryKey::DefaultAction { table }, EntityBody::TableEntry(encoded)) => {
                 let table = self.table(table)?;
-                let (call, action) = self.action(table, written.action.as_ref(), encoded.is_default_action)?;
+                let (call, action) = self.check_action(table, written.action.as_ref(), encoded.is_default_action)?;
                 entry.action = Some(call);
                 encoded.action = Some(v1::TableAction { r#type: Some(table_action::Type::Action(action)) });
                 if table.direct_meter.is_some() && !encoded.is_default_action {
@@ -139,8 +139,9 @@ impl<'a> Program<'a> {
         Ok(CheckedEntry { entry, resource, slot, entity })
     }
 
-    /// The call with full names, and its translation.
-    fn action(
+    /// Checks an entry's action. Returns it with full names, and as P4Runtime has it. `is_default` says that it is the
+    /// table's default action.
+    fn check_action(
         self,
         table: &Table,
         call: Option<&ActionCall>,
@@ -157,13 +158,15 @@ impl<'a> Program<'a> {
             known,
         })?;
 
-        let scope = table.actions.iter().find(|used| used.id == action.id);
-        let is_allowed = scope.is_some_and(|used| if is_default { used.as_default() } else { used.in_entries() });
+        // P4 can restrict an action to the entries of a table, or to its default.
+        let use_in_table = table.actions.iter().find(|used| used.id == action.id);
+        let is_allowed =
+            use_in_table.is_some_and(|used| if is_default { used.as_default() } else { used.in_entries() });
         if !is_allowed {
             let place = if is_default { "as the default" } else { "in the entries" };
             return Err(EntryError::ActionNotAllowed { table: table.name.clone(), action: action.name.clone(), place });
         }
-        arguments(action, &call.params)
+        check_arguments(action, &call.params)
     }
 }
 
@@ -287,7 +290,8 @@ fn group_key(group: u32) -> Result<CheckedKey, EntryError> {
     })
 }
 
-fn arguments(action: &Action, written: &NamedValues) -> Result<(ActionCall, v1::Action), EntryError> {
+/// Checks that each parameter has one valid value. Returns the call with full names, and as P4Runtime has it.
+fn check_arguments(action: &Action, written: &NamedValues) -> Result<(ActionCall, v1::Action), EntryError> {
     let owner = || format!("action {}", action.name);
     let mut given = BTreeMap::new();
     let mut params = Vec::new();

@@ -12,7 +12,7 @@ use dmux_wire::MacAddr;
 use num_bigint::BigUint;
 use thiserror::Error;
 
-/// Maximum length of a value's text. It stands for 1,024 bits in binary digits.
+/// Maximum length of a value's text. That is `0b` and 1,024 binary digits.
 const MAX_TEXT: usize = 1026;
 
 /// The reason why a text is no value of a field.
@@ -55,6 +55,7 @@ pub(super) enum Pattern {
 
 /// Reads a number or an address for a field or parameter of this width.
 pub(super) fn parse_value(text: &str, bits: u32) -> Result<BigUint, ValueError> {
+    // P4Info gives no width to a type that is no number.
     if bits == 0 {
         return Err(ValueError::NoNumber);
     }
@@ -171,7 +172,8 @@ impl Pattern {
         }
     }
 
-    /// The P4Runtime match, in canonical byte strings, for the field that the pattern was parsed for.
+    /// The P4Runtime match, in canonical byte strings, for the field that the pattern was parsed for. `None` if it
+    /// matches anything.
     pub(super) fn encode(&self, bits: u32, kind: MatchKind) -> Option<FieldMatchType> {
         Some(match self {
             Self::Any => return None,

@@ -42,8 +42,11 @@ pub struct PlannedUpdate {
 struct Translation {
     /// The revision of the resource. 0 if it has no entries at any gateway.
     revision: u64,
+    /// `None` if the program lacks the resource.
     target: Option<Target>,
+    /// The entries as P4Runtime has them.
     entities: BTreeMap<EncodedKey, (EntryId, EntityBody)>,
+    /// The entries that the program cannot take.
     unfit: BTreeMap<EntryId, EntryError>,
 }
 
@@ -90,6 +93,7 @@ impl Translation {
             // A switch does not tell whether it has the program's own default action, so that is always restored.
             writes.push(PlannedUpdate { id: None, update: modify(default_entry(id)) });
         }
+        // Within a table, the ids of entries are ordered by falling priority.
         writes.sort_by(|one, other| one.id.cmp(&other.id));
         writes
     }
@@ -99,7 +103,9 @@ impl Translation {
         for (_, unwanted) in held.iter().filter(|(key, _)| !self.entities.contains_key(key)) {
             let update = match target {
                 Target::MulticastGroups | Target::Table { .. } => delete(key_of(&unwanted.entity)),
+                // A meter's cell cannot be deleted. Writing it without rates resets it.
                 Target::Meter { .. } => modify(key_of(&unwanted.entity)),
+                // `writes` restores the program's own default action.
                 Target::DefaultAction { .. } => continue,
             };
             removals.push(PlannedUpdate { id: None, update });
@@ -253,7 +259,8 @@ impl Wanted {
             let Some(held) = contents.0.get(&target) else { continue };
             let removals = translation.removals(target, held);
             let together = (translation.entities.len() + removals.len()) as u64;
-            if matches!(target, Target::Table { size, .. } if together > size) {
+            let lacks_room = matches!(target, Target::Table { size, .. } if together > size);
+            if lacks_room {
                 steps.push(removals);
             } else {
                 last_steps.push(removals);
@@ -261,6 +268,7 @@ impl Wanted {
             steps.push(translation.writes(target, held));
         }
 
+        // In reverse order, so that an entry is removed before the group or meter that it refers to.
         steps.extend(last_steps.into_iter().rev());
         steps.retain(|step| !step.is_empty());
         steps

@@ -52,7 +52,7 @@ fn invalid_remote_coordinates_leave_a_coordinate_finite() {
 #[test]
 fn one_slow_answer_of_four_does_not_count() {
     let mut quiet = PercentileFilter::default();
-    let filtered = [10, 11, 90, 12, 300, 13].map(|rtt| quiet.next(rtt));
+    let filtered = [10, 11, 90, 12, 300, 13].map(|rtt| quiet.add_sample(rtt));
     assert_eq!(filtered, [10, 10, 10, 10, 11, 12]);
 }
 
@@ -60,16 +60,16 @@ fn one_slow_answer_of_four_does_not_count() {
 fn small_moves_are_not_published_and_failed_publications_are_repeated() {
     let second = Duration::from_secs(1);
     let mut publisher = Publisher::default();
-    assert_eq!(publisher.due(second, None), None, "nothing is known");
+    assert_eq!(publisher.take_due(second, None), None, "nothing is known");
     (0..16).for_each(|n| publisher.add(n * second, at(50_000, 0, 200)));
-    assert_eq!(publisher.due(second, Some(20_000)), Some(at(50_000, 0, 200)));
+    assert_eq!(publisher.take_due(second, Some(20_000)), Some(at(50_000, 0, 200)));
     (16..32).for_each(|n| publisher.add(n * second, at(55_000, 0, 200)));
-    assert_eq!(publisher.due(30 * second, Some(20_000)), None, "5 ms, where the nearest is 20 ms away");
-    assert_eq!(publisher.due(30 * second, Some(4_000)), Some(at(55_000, 0, 200)));
+    assert_eq!(publisher.take_due(30 * second, Some(20_000)), None, "5 ms, where the nearest is 20 ms away");
+    assert_eq!(publisher.take_due(30 * second, Some(4_000)), Some(at(55_000, 0, 200)));
     (32..48).for_each(|n| publisher.add(n * second, at(99_000, 0, 200)));
-    assert_eq!(publisher.due(31 * second, Some(4_000)), None, "too early");
-    publisher.failed();
-    assert!(publisher.due(41 * second, Some(4_000)).is_some());
+    assert_eq!(publisher.take_due(31 * second, Some(4_000)), None, "too early");
+    publisher.on_failure();
+    assert!(publisher.take_due(41 * second, Some(4_000)).is_some());
 }
 
 #[test]
