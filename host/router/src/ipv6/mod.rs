@@ -17,7 +17,7 @@
 //! | --- | --- |
 //! | `from_clients` | the decision about each packet from a client |
 //! | `advertising` | the assignment of subnets by router advertisements |
-//! | `identifying` | when a client is asked for its identifier |
+//! | `when_to_identify` | when a client is asked for its identifier |
 //! | `return_paths` | the limit on packets to a client that has not shown that it receives them |
 //! | `sharing` | the clients of *peers*: other routers with the same prefix |
 //! | `prefix`, `clients`, `reservations` | the subnets, their users, and those that belong to joined machines |
@@ -32,7 +32,6 @@ mod clients;
 mod duplicates;
 mod from_clients;
 mod identification;
-mod identifying;
 mod internet_only;
 mod machine_files;
 mod peer_messages;
@@ -45,6 +44,7 @@ mod sharing;
 mod tun;
 mod validation;
 mod waiting;
+mod when_to_identify;
 
 pub use dmux_host_base::advertisement::DUPLICATE_OPTION;
 use dmux_host_base::ecn::Ecn;

@@ -9,7 +9,7 @@ use dmux_wire::{Origin, ProtocolId, ProviderId, ServiceIndex, Shim, ShimKind, Ud
 use proptest::prelude::*;
 
 use super::identification::{ROUTER, parameter_problem};
-use super::identifying::MAX_TEST_REQUESTS;
+use super::when_to_identify::MAX_TEST_REQUESTS;
 use super::*;
 use crate::Delivery;
 use crate::metalink::METALINK;
