@@ -10,6 +10,9 @@
 //! A registration takes two round trips. The gateway answers the first, unsigned request (the *greeting*) with a
 //! *challenge*, which contains a cookie. The second request repeats the cookie, and has the router's signature.
 //!
+//! In an *outage*, the router's sink (the part that handles clients' packets) cannot serve clients. A *check* is a
+//! gateway's probe of the router.
+//!
 //! This file has the inputs. `requests.rs` builds the messages, `answers.rs` handles their answers, and `deadlines.rs`
 //! handles timeouts.
 
@@ -38,8 +41,8 @@ use crate::status::RegistrationStatus;
 pub(super) use requests::control_datagram;
 use session::Session;
 
-/// Duration of an outage after which the router deregisters. Gateways charge a deregistration as a flap, so a quick
-/// restart of the router's program causes none.
+/// Duration of an outage after which the router deregisters. Gateways suppress a router that deregisters often
+/// (flap dampening), so a quick restart of the router's program must not cause a deregistration.
 const OUTAGE_GRACE: Duration = Duration::from_secs(1);
 /// Assumed lifetime of a registration until a gateway has sent the actual one.
 const ASSUMED_LIFETIME: Duration = Duration::from_secs(60);
@@ -73,7 +76,7 @@ pub struct RouterCore {
     /// Time since which registrations are unanswered.
     silence: Silence,
     /// Answers to keepalives, for the status.
-    path: PathStatistics,
+    path_statistics: PathStatistics,
     /// The last refusal since a gateway has accepted the router, for the status.
     refusal: Option<String>,
     outage: Option<Outage>,
@@ -148,7 +151,7 @@ impl RouterCore {
             unconfirmed_until: None,
             lifetime: ASSUMED_LIFETIME,
             silence: Silence::new(Duration::ZERO),
-            path: PathStatistics::default(),
+            path_statistics: PathStatistics::default(),
             refusal: None,
             outage: None,
             report,
@@ -310,7 +313,7 @@ impl RouterCore {
             gateway,
             draining: self.draining,
             suppressed_ms: suppressed.map(|rest| u64::try_from(rest.as_millis()).unwrap_or(u64::MAX)),
-            path: self.path.report(now),
+            path: self.path_statistics.report(now),
             problem,
         }
     }
@@ -349,7 +352,7 @@ impl RouterCore {
             Ok((nonce, kind)) if from == self.config.registration => {
                 let Some(request) = self.attempts.take(nonce) else { return Vec::new() };
                 let round_trip = now.mono.saturating_sub(request.sent_at);
-                self.path.returned(now.mono, KEEPALIVE_LENGTH);
+                self.path_statistics.returned(now.mono, KEEPALIVE_LENGTH);
                 self.handle_answer(now, kind, round_trip)
             }
             _ => Vec::new(),

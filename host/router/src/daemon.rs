@@ -7,6 +7,10 @@
 //!                   └─ other control messages ─▶ RouterCore ── actions ──▶ transport, events
 //! ```
 //!
+//! The *sink* is what the router does with its clients' packets. `Pacing` queues the answers to clients on *metalinks*,
+//! links with a reserved rate. *Peers* are the other routers of a protocol. A router that *drains* keeps its clients
+//! and gets no new ones, and in an *outage* its sink can serve none.
+//!
 //! `dmux router` and applications build a [`RouterDaemon`] and call [`run`](RouterDaemon::run).
 
 use std::future::Future;
@@ -258,12 +262,12 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
         }
 
         self.pacing.sweep(now);
-        for RateRequest { route, payload } in self.pacing.take_requests(now) {
+        for RateRequest { gateway, payload } in self.pacing.take_requests(now) {
             // A router's own metalink carries no control messages. Any gateway knows the rates, so any of the router's
             // registration addresses will do.
             let to = match self.cores.first() {
-                Some(core) if route.address == METALINK => core.config().registration,
-                _ => route.address,
+                Some(core) if gateway.address == METALINK => core.config().registration,
+                _ => gateway.address,
             };
             self.transport.send(to, &payload).await?;
         }
@@ -283,7 +287,7 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
     async fn send_data(&mut self, data: Outgoing) -> io::Result<()> {
         let ecn = self.sink.outer_ecn(&data);
         let Some(Outgoing { gateway, payloads, length }) = self.sink.finish(data) else { return Ok(()) };
-        // Before a metalink, the gateway removes the tunnel's header with its marks.
+        // A gateway removes the outer IP header of a packet to a metalink, so a congestion mark there would be lost.
         let is_to_metalink = Shim::parse(&payloads).is_ok_and(|(shim, _)| shim.metalink);
         let ecn = if is_to_metalink { Ecn::NotEct } else { ecn };
 

@@ -6,7 +6,11 @@
 //! ```
 //!
 //! An origin is a client's address as the gateway sees it. The inner sink sees a made-up origin for each session in its
-//! place ([`session_origin`]), so each of its packets names the keys with which it must leave.
+//! place ([`session_origin`]), so each of its packets names the keys with which it must leave. That origin has
+//! the form `Origin::Metalink` with gateway 0, which no gateway has.
+//!
+//! Outgoing packets take two steps, so that the router can queue them while they are in the clear: `unfinished` takes
+//! them from the inner sink, and `finish` encrypts them.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -49,7 +53,7 @@ pub struct EncryptedSink<S> {
     /// `None`: all packets are passed unchanged.
     encryption: Option<Encryption>,
     /// Bytes that encryption has added to each of the last outgoing packets.
-    added: usize,
+    last_overhead: usize,
     /// Messages that follow the answer to a packet.
     queued: VecDeque<Outgoing>,
     started: Instant,
@@ -65,7 +69,7 @@ impl<S> EncryptedSink<S> {
     /// Passes packets to `sink`, unchanged if `encryption` is `None`. The channel provides renewed certificates.
     pub fn new(sink: S, encryption: Option<(RouterEncryption, watch::Receiver<Credentials>)>) -> Self {
         let encryption = encryption.map(|(RouterEncryption(router), renewals)| Encryption { router, renewals });
-        Self { sink, encryption, added: 0, queued: VecDeque::new(), started: Instant::now() }
+        Self { sink, encryption, last_overhead: 0, queued: VecDeque::new(), started: Instant::now() }
     }
 
     /// The client's real origin, if these packets are addressed to its session.
@@ -92,10 +96,12 @@ impl<S: Sink> Sink for EncryptedSink<S> {
             Received::Dropped => return None,
         };
 
-        let origin = session.map_or(delivery.origin, |(id, _)| session_origin(id));
+        // `session` is `None` for a packet in the clear.
+        let origin = session.map_or(delivery.origin, |(id, _packet_counter)| session_origin(id));
         let answer = self.sink.packet_of_session(&Delivery { packet, origin, ..*delivery }, outer, delivery.origin);
 
-        // Only one answer can be returned, so a second one is queued.
+        // A client at a new address also gets a request for a handshake. Only one answer can be returned, so a second
+        // one is queued.
         let mut answers = router.answers(now, &delivery.origin, session, answer).into_iter();
         let first = answers.next();
         for message in answers.take(MAX_QUEUED - self.queued.len()) {
@@ -146,7 +152,7 @@ impl<S: Sink> Sink for EncryptedSink<S> {
 
     fn finish(&mut self, data: Outgoing) -> Option<Outgoing> {
         let mut data = self.sink.finish(data)?;
-        self.added = 0;
+        self.last_overhead = 0;
         let Some(Encryption { router, .. }) = &mut self.encryption else { return Some(data) };
         // All payloads are for one client.
         let Ok(Datagram { shim, origin: Some(origin), .. }) = Datagram::parse(&data.payloads) else {
@@ -163,7 +169,7 @@ impl<S: Sink> Sink for EncryptedSink<S> {
         match router.protect(self.started.elapsed(), &origin, &data.payloads, data.length, TUNNEL_HEADERS_LEN) {
             Protected::Clear => Some(data),
             Protected::Encrypted { payloads, length } => {
-                self.added = OVERHEAD;
+                self.last_overhead = OVERHEAD;
                 Some(Outgoing { payloads, length, ..data })
             }
             Protected::Dropped => None,
@@ -171,7 +177,7 @@ impl<S: Sink> Sink for EncryptedSink<S> {
     }
 
     fn too_long(&mut self, longest: usize) {
-        self.sink.too_long(longest.saturating_sub(self.added));
+        self.sink.too_long(longest.saturating_sub(self.last_overhead));
     }
 
     fn outage(&self) -> Option<watch::Receiver<Option<String>>> {

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! A *sink* is what the router does with its clients' packets. A client's *origin* is its address and port, or its
-//! metalink, as the gateway sees it. Its *return path* (`way` in the code) adds the gateway and the shim. *Peers*
+//! metalink, as the gateway sees it. Its *return path* (`way` in released names) adds the gateway and the shim. *Peers*
 //! are other protocol routers.
 //!
 //! A *gateway* is a P4 switch with its controller, which passes packets between clients and routers. The *shim* is the
@@ -120,7 +120,8 @@ pub enum Event {
         /// Silence after which the registration expires.
         expires_after: Duration,
     },
-    /// The router is suppressed because it flapped (flap dampening): it gets no clients for at least this long.
+    /// The router is suppressed because its registration changed too often (flap dampening): it gets no clients for at
+    /// least this long.
     Held {
         /// Remaining time.
         remaining: Duration,

@@ -9,6 +9,9 @@
 //! To the router, packets from a metalink come from a gateway with a made-up address, so its answers return the same
 //! way. Registration, checks and the packets of other gateways use the router's IPv4 address, as all packets do while
 //! there is no metalink.
+//!
+//! An *endpoint* is a host's end of its metalinks, and [`Lan`] runs it. It has one numbered *connection* for each
+//! *metanet*, the network of one protocol, and a connection *holds* a metalink while the gateway grants one.
 
 mod arrivals;
 
@@ -161,9 +164,9 @@ impl RouterEndpoint {
             // Clients' packets reach the router at the rate of their metalink.
             let now = lan.elapsed();
             if let Some((connection, datagram)) = lan.delivered(&woken)
-                && let Some(metalink) = lan.held(connection)
+                && let Some(active_metalink) = lan.held(connection)
             {
-                arrivals.push(now, connection, metalink.rate, datagram);
+                arrivals.push(now, connection, active_metalink.rate, datagram);
             }
             while let Some(datagram) = arrivals.pop(now) {
                 // A full channel drops it, as a socket does.
@@ -172,7 +175,9 @@ impl RouterEndpoint {
 
             // The endpoint handles its control messages and timers, and sends the router's packets that are due.
             lan.proceed(woken, &mut report).await?;
+            // The sink has already finished these packets, so the endpoint's last step for them changes nothing.
             lan.send_queued(Some).await?;
+            // This drops the packets that were queued for a metalink that has ended.
             lan.take_undelivered();
         }
         Ok(())
@@ -183,7 +188,9 @@ impl RouterEndpoint {
 fn send(lan: &mut Lan, datagram: &[u8]) {
     let Ok((shim, _)) = Shim::parse(datagram) else { return };
     let Some(connection) = lan.metanets().position(|metanet| metanet.protocol == shim.protocol) else { return };
-    if let Err(why) = lan.enqueue(connection, datagram, lane_of(datagram), 0) {
+    // No encryption follows that would add bytes.
+    let growth = 0;
+    if let Err(why) = lan.enqueue(connection, datagram, lane_of(datagram), growth) {
         tracing::debug!(?why, "an answer is dropped");
     }
 }

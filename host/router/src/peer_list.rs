@@ -28,7 +28,7 @@ pub type PeersByProtocol = BTreeMap<u16, Arc<[Peer]>>;
 
 /// Interval of polls.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which an unchanged list is fetched again for its distances.
+/// Interval at which an unchanged list is fetched again, for new measurements of the distances to the peers.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// The same while a distance is missing, which lasts only until the gateways have probed each other.
 const UNMEASURED_REFRESH_INTERVAL: Duration = POLL_INTERVAL.saturating_mul(2);
@@ -86,6 +86,7 @@ impl PeerList {
         self.due = now + POLL_INTERVAL;
         self.attempts.add(now, nonce, ());
 
+        // Without a known digest, the gateway sends the whole list again.
         self.known.take_if(|known| now >= known.refresh_at);
         let last = self.partial.as_ref().and_then(|partial| partial.peers.last());
         let body = ListPeersBody {

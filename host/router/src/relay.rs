@@ -27,12 +27,12 @@ const RELAY_SERVICES: u16 = 0xff00;
 
 /// The return path that peers use for a client of the router that receives at `own`. That of a client in the clear is
 /// unchanged.
-pub(super) fn for_peers(own: SocketAddrV4, way: ReturnPath) -> ReturnPath {
-    let Some(session) = session_at(&way.origin) else { return way };
+pub(super) fn for_peers(own: SocketAddrV4, return_path: ReturnPath) -> ReturnPath {
+    let Some(session) = session_at(&return_path.origin) else { return return_path };
     // Peers expect one client at each origin, and the sessions of two routers may have the same identifier.
     let service = ServiceIndex(RELAY_SERVICES | (session >> u16::BITS) as u16);
     let origin = Origin::Client { address: *own.ip(), port: session as u16, service };
-    ReturnPath { gateway: own, origin, ..way }
+    ReturnPath { gateway: own, origin, ..return_path }
 }
 
 /// Whether packets on this path go to a peer, which encrypts them.

@@ -77,7 +77,7 @@ impl SequenceNumbers {
 
     /// Handles the refusal of the last number because of the router's clock. Returns whether that number was ahead of
     /// the clock: then the next one may be accepted at once.
-    pub(super) fn refuse(&mut self, now: Now) -> bool {
+    pub(super) fn reset_after_refusal(&mut self, now: Now) -> bool {
         let refused = self.last;
         // The accepted number is forgotten too, because it is ahead if the gateway's clock was. A gateway that still has
         // that number names it in its next refusal.

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A sink of an application needs only [`Sink::packet`], and [`Sink::outgoing`] if it sends by itself. The hidden
-//! methods serve ECN and the encryption.
+//! methods serve ECN and the encryption. A client's *origin* is its address as the gateway sees it.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddrV4};

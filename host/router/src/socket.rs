@@ -26,7 +26,7 @@ use std::time::Duration;
 use dmux_host_base::narrow::{Halves, Unwrapped, Width};
 use dmux_host_base::ping;
 use dmux_host_base::tickets::{Keepalive, TicketIssuer};
-use dmux_kit::router::{Event, Problem, ReturnPath, parse_copy_request};
+use dmux_kit::router::{Event, Problem, ReturnPath as PathBytes, parse_copy_request};
 use dmux_overlay::pipe::Pipe;
 use dmux_wire::ipv6::{self, Ipv6};
 use tokio::sync::watch;
@@ -140,7 +140,7 @@ impl SocketSink {
     }
 
     /// Handles a client's keepalive, with or without a ticket. Returns the answer.
-    fn handle_keepalive(&mut self, now: Duration, path: ReturnPath, keepalive: Option<Keepalive>) -> Option<Vec<u8>> {
+    fn handle_keepalive(&mut self, now: Duration, path: PathBytes, keepalive: Option<Keepalive>) -> Option<Vec<u8>> {
         // The answers tell clients of a restart, in which the program has lost its state about them.
         if let Program::Socket(socket) = &mut *self.program
             && socket.take_change()
@@ -197,7 +197,7 @@ impl SocketSink {
 impl Sink for SocketSink {
     fn packet(&mut self, delivery: &Delivery<'_>) -> Option<Vec<u8>> {
         let now = self.opened.elapsed();
-        let mut path = ReturnPath(delivery.way().addressed(&[]).try_into().ok()?);
+        let mut path = PathBytes(delivery.way().addressed(&[]).try_into().ok()?);
         let unwrapped = self.batches.halves.receive(now, path, delivery.packet);
         let packet = match &unwrapped {
             Unwrapped::Plain => delivery.packet,
@@ -207,6 +207,7 @@ impl Sink for SocketSink {
             }
             Unwrapped::Probe if self.is_program_missing() => return None,
             Unwrapped::Probe => return Some(delivery.packet.to_vec()),
+            // For example, a half that waits for the other one.
             Unwrapped::Nothing => return None,
         };
 
@@ -264,7 +265,7 @@ async fn next_page(events: Option<&mut PeerEvents>) -> Event {
 #[derive(Debug)]
 struct Batches {
     /// Splits and joins the packets of clients whose paths have a low MTU.
-    halves: Halves<ReturnPath>,
+    halves: Halves<PathBytes>,
     queue: VecDeque<Outgoing>,
 }
 
@@ -276,20 +277,21 @@ impl Batches {
     fn add(&mut self, datagram: &[u8]) -> Result<(), InvalidReturnPath> {
         let (path, packet) = datagram.split_first_chunk().ok_or(InvalidReturnPath)?;
         if *path != [0; WAY_LEN] {
-            return self.add_for_client(ReturnPath(*path), packet);
+            return self.add_for_client(PathBytes(*path), packet);
         }
 
         // Zeros in place of the return path begin a request to copy one packet to several clients.
         let (paths, packet) = parse_copy_request(datagram).unwrap_or_default();
         for path in paths {
             // An invalid path must not keep the packet from the other clients.
-            let _ = self.add_for_client(ReturnPath(*path), packet);
+            let _ = self.add_for_client(PathBytes(*path), packet);
         }
         Ok(())
     }
 
     /// Queues a packet, in two halves if it is too long for the client's path.
-    fn add_for_client(&mut self, mut path: ReturnPath, packet: &[u8]) -> Result<(), InvalidReturnPath> {
+    fn add_for_client(&mut self, mut path: PathBytes, packet: &[u8]) -> Result<(), InvalidReturnPath> {
+        // `Sink::packet` has noted the width in the return path, and the program has sent that back. This removes it.
         let width = Width::take(&mut path);
         if width == Width::FULL || packet.len() <= width.longest() {
             return self.push(path, packet);
@@ -301,7 +303,7 @@ impl Batches {
     }
 
     /// Appends a packet to the last batch if it fits there, and otherwise begins a batch.
-    fn push(&mut self, path: ReturnPath, packet: &[u8]) -> Result<(), InvalidReturnPath> {
+    fn push(&mut self, path: PathBytes, packet: &[u8]) -> Result<(), InvalidReturnPath> {
         let Addressed { gateway, payload: headers, datagram } = Addressed::parse(&path.0).ok_or(InvalidReturnPath)?;
 
         // IPv6 packets are not batched, because their encryption uses one client's keys for a whole batch.
@@ -364,7 +366,7 @@ mod tests {
             let origin = Origin::Client { address, port, service: ServiceIndex(1) };
             Delivery { gateway: gateway.parse().unwrap(), shim, origin, packet: b"" }
         };
-        let path = |port| ReturnPath(host(port).way().addressed(&[]).try_into().unwrap());
+        let path = |port| PathBytes(host(port).way().addressed(&[]).try_into().unwrap());
         assert_eq!(path(1).address(), Some(address));
         let paths: Vec<_> = (0..302).map(path).collect();
         let requests: Vec<_> = dmux_kit::router::copy_requests(&paths, b"news").collect();

@@ -6,6 +6,9 @@
 //! | accepted | a signed registration | the router is registered |
 //! | acknowledgement | a keepalive or a deregistration | the registration is extended, or has ended |
 //! | refused | any request | the router registers again, at once or after a pause |
+//!
+//! A *greeting* is the first, unsigned request of a registration. A *cookie* proves that the router receives at its
+//! address. A router is *suppressed* if its registration has changed too often (flap dampening).
 
 use std::time::Duration;
 
@@ -112,6 +115,7 @@ impl RouterCore {
     }
 
     fn on_keepalive_ack(&mut self, now: Now, ack: &KeepaliveAck, round_trip: Duration) -> Vec<Action> {
+        // This names the router's CA. Keepalives repeat it, so that other gateways and restarted controllers know it.
         self.report.authority = ack.authority;
         let State::Registered(session) = &mut self.state else { return Vec::new() };
         self.sequence.accept(now);
@@ -127,7 +131,7 @@ impl RouterCore {
         if !has_moved {
             return Vec::new();
         }
-        self.path.path_changed();
+        self.path_statistics.path_changed();
         vec![Action::Tell(Event::Moved { from, to })]
     }
 
@@ -174,7 +178,7 @@ impl RouterCore {
             self.sequence.skip_to(next);
             return true;
         }
-        refused.code() == RefusalCode::ClockSkew && self.sequence.refuse(now)
+        refused.code() == RefusalCode::ClockSkew && self.sequence.reset_after_refusal(now)
     }
 
     /// Starts the pause of a suppressed router, and returns its length. Flap dampening ends by itself, so the refusal
@@ -194,7 +198,7 @@ impl RouterCore {
         let refused_retry = self.config.timers.refused_retry;
         let min_pause =
             if is_transient(code) { millis(refused.retry_after_ms).min(refused_retry) } else { refused_retry };
-        let pause = self.pause().max(min_pause);
+        let pause = self.retry_pause().max(min_pause);
 
         let clock = match code {
             RefusalCode::ClockSkew | RefusalCode::Replayed => Some(ClockWatch::new(now)),

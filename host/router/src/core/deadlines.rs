@@ -1,5 +1,8 @@
 //! What a [`RouterCore`] does when the deadline of its state has passed: retransmissions, keepalives, and the end of
 //! pauses. [`RouterCore::tick`] calls it.
+//!
+//! A registration begins with an unsigned request, the *greeting*. The gateway's *challenge* to it has a cookie, which
+//! the signed registration repeats. Keepalives and deregistrations begin with an empty cookie.
 
 use dmux_host_base::silence_reports::Silence;
 use dmux_mechanisms::Verdict;
@@ -33,7 +36,10 @@ impl RouterCore {
                 let session = *session;
                 self.on_keepalive_due(now, session)
             }
-            State::Leaving { until, .. } if now.mono >= *until => self.finish_leaving(false),
+            State::Leaving { until, .. } if now.mono >= *until => {
+                let confirmed = false;
+                self.finish_leaving(confirmed)
+            }
             State::Leaving { resend, .. } => {
                 *resend = now.mono + self.config.timers.first_retry;
                 self.send_deregistration(now, Vec::new())
@@ -47,7 +53,7 @@ impl RouterCore {
         // A gateway may accept this copy, and its answer may be lost.
         self.unconfirmed_until = Some(now.mono + self.lifetime);
 
-        let pause = self.pause();
+        let pause = self.retry_pause();
         if let State::Registering { until, .. } = &mut self.state {
             *until = now.mono + pause;
         }
@@ -61,6 +67,7 @@ impl RouterCore {
         if self.liveness.verdict(now.mono) == Verdict::Dead {
             let mut actions = vec![Action::Tell(Event::Silence)];
             actions.extend(self.send_greeting(now));
+            // The silence has just been reported, so the new registration must not report it again at once.
             self.silence = Silence::reported(now.mono);
             return actions;
         }

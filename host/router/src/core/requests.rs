@@ -25,14 +25,14 @@ impl RouterCore {
             self.silence = Silence::new(now.mono);
             self.attempts.clear();
         }
-        self.path.requested(now.mono);
+        self.path_statistics.requested(now.mono);
     }
 
     /// Starts a registration with an unsigned request, which the gateway answers with a challenge.
     pub(super) fn send_greeting(&mut self, now: Now) -> Vec<Action> {
         self.begin_registration(now);
         let body = self.register_body(now, Vec::new()).encode();
-        let until = now.mono + self.pause();
+        let until = now.mono + self.retry_pause();
         self.state = State::Greeting { until };
         self.send(now, Kind::Register(Register { body, chain: Vec::new(), signature: Vec::new() }))
     }
@@ -53,7 +53,7 @@ impl RouterCore {
             _ => Vec::new(),
         };
         // The challenge has just shown how long an answer takes.
-        let until = now.mono + self.pause() + self.liveness.response_time().mean().unwrap_or_default();
+        let until = now.mono + self.retry_pause() + self.liveness.response_time().mean().unwrap_or_default();
         self.state = State::Registering { until, bytes, sent: 1, challenges };
         actions
     }
@@ -63,7 +63,7 @@ impl RouterCore {
         let body = self.session_body(now, cookie, self.report.clone());
         let signature = self.sign(Domain::Keepalive, &body);
         self.liveness.asked(now.mono);
-        self.path.probed(now.mono, &[KEEPALIVE_LENGTH]);
+        self.path_statistics.probed(now.mono, &[KEEPALIVE_LENGTH]);
         self.send(now, Kind::Keepalive(Keepalive { body, signature }))
     }
 
@@ -127,7 +127,7 @@ impl RouterCore {
     /// Pause before the next registration: doubled with every failure, up to half the lifetime of a registration. A
     /// registration may outlive an outage of its controller, but expires unless the router answers soon after the
     /// controller's return.
-    pub(super) fn pause(&mut self) -> Duration {
+    pub(super) fn retry_pause(&mut self) -> Duration {
         let timers = &self.config.timers;
         let max_pause = timers.first_retry.max(self.lifetime / 2);
         let pause = backed_off(timers, self.failures).min(max_pause);

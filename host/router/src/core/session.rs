@@ -28,9 +28,9 @@ pub(super) struct Session {
 
 impl Session {
     /// Updates the round-trip time after an answer. The first answer of another gateway does not count, because it may
-    /// include a query to the other controllers. `moved` marks such an answer.
-    pub(super) fn measure(&mut self, sample: Duration, moved: bool) {
-        if moved {
+    /// include a query to the other controllers. `is_from_new_gateway` marks such an answer.
+    pub(super) fn measure(&mut self, sample: Duration, is_from_new_gateway: bool) {
+        if is_from_new_gateway {
             self.rtt = None;
             return;
         }

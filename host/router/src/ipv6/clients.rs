@@ -9,12 +9,17 @@
 //! A new client gets the first free subnet from the hash of its identifier on (linear probing). So it mostly gets the
 //! same subnet after a restart of the router, and from all routers with this prefix. Expired clients stay in the table
 //! until another client needs their subnet.
+//!
+//! The table also has the clients of *peers*, the other routers with this prefix. A *reserved* subnet belongs to one
+//! joined machine (a member of the network), however long that is silent. `Sender` says which machine, if any, a
+//! packet's origin proves.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use dmux_wire::{Origin, splitmix};
 
+use super::prefix::{Identifier, SubnetNumber};
 use super::reservations::{Owner, Reservations, Sender};
 use crate::ReturnPath;
 
@@ -38,14 +43,14 @@ const MAX_PROBES: u64 = 64;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Client {
     /// Return path to the client.
-    pub(super) way: ReturnPath,
+    pub(super) return_path: ReturnPath,
     /// Time of the client's last packet, or of a peer's last report of it.
     pub(super) heard_at: Duration,
     /// Time of the last prefix advertisement to the client.
     pub(super) advertised_at: Option<Duration>,
     /// Interface identifier: the lower half of the link-local address. It authenticates the client, because it is known
     /// to no other one.
-    pub(super) identifier: Option<u64>,
+    pub(super) identifier: Option<Identifier>,
     last_move: Option<Move>,
     /// Number of consecutive returns to the previous origin, each within [`RETURN_WINDOW`].
     returns: u8,
@@ -56,9 +61,16 @@ pub(super) struct Client {
     /// Whether a report about two machines with this identity was made.
     pub(super) is_reported: bool,
     /// Whether the client sends to this router, not to another one with the same prefix.
-    pub(super) is_local: bool,
+    pub(super) sends_here: bool,
     /// Whether the client's last solicitation said that it passes congestion marks on.
     pub(super) takes_ecn: bool,
+}
+
+/// The router to which a client sends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ServedBy {
+    ThisRouter,
+    Peer,
 }
 
 /// A change of a client's origin.
@@ -70,9 +82,9 @@ struct Move {
 
 impl Client {
     /// A client of this router that is not identified.
-    fn new(now: Duration, way: ReturnPath) -> Self {
+    fn new(now: Duration, return_path: ReturnPath) -> Self {
         Self {
-            way,
+            return_path,
             heard_at: now,
             advertised_at: None,
             identifier: None,
@@ -81,7 +93,7 @@ impl Client {
             has_answered: false,
             test_requests: 0,
             is_reported: false,
-            is_local: true,
+            sends_here: true,
             takes_ecn: false,
         }
     }
@@ -96,28 +108,28 @@ impl Client {
     }
 
     /// Whether packets from another origin may take over the client's subnet without identification.
-    pub(super) fn is_gone(&self, now: Duration) -> bool {
+    pub(super) fn may_be_taken_over(&self, now: Duration) -> bool {
         let timeout = if self.has_answered { CLIENT_TIMEOUT } else { UNIDENTIFIABLE_TIMEOUT };
-        self.is_local && now.saturating_sub(self.heard_at) >= timeout
+        self.sends_here && now.saturating_sub(self.heard_at) >= timeout
     }
 
     /// The other origin, if two machines use the client's identity.
-    pub(super) fn rival(&self) -> Option<Origin> {
+    pub(super) fn rival_origin(&self) -> Option<Origin> {
         let last_move = self.last_move?;
         if self.returns >= MIN_RETURNS { Some(last_move.from) } else { None }
     }
 
-    /// The client after an identification at `way`.
-    fn moved(self, now: Duration, way: ReturnPath, is_local: bool) -> Self {
-        let moved = Self { way, heard_at: now, is_local, ..self };
-        if self.way.origin == way.origin {
+    /// The client after an identification at `return_path`.
+    fn moved(self, now: Duration, return_path: ReturnPath, sends_here: bool) -> Self {
+        let moved = Self { return_path, heard_at: now, sends_here, ..self };
+        if self.return_path.origin == return_path.origin {
             return moved;
         }
 
-        let has_returned =
-            self.has_left_within(&way.origin, now, RETURN_WINDOW) && is_same_kind(&way.origin, &self.way.origin);
+        let has_returned = self.has_left_within(&return_path.origin, now, RETURN_WINDOW)
+            && is_same_kind(&return_path.origin, &self.return_path.origin);
         let returns = if has_returned { self.returns.saturating_add(1) } else { 0 };
-        Self { last_move: Some(Move { from: self.way.origin, at: now }), returns, ..moved }
+        Self { last_move: Some(Move { from: self.return_path.origin, at: now }), returns, ..moved }
     }
 }
 
@@ -131,15 +143,15 @@ fn is_same_kind(first: &Origin, second: &Origin) -> bool {
 pub(super) struct Clients {
     /// Number of subnets.
     subnets: u64,
-    by_subnet: HashMap<u64, Client>,
+    by_subnet: HashMap<SubnetNumber, Client>,
     /// Without the reserved subnets, because two machines may have one identifier.
-    by_identifier: HashMap<u64, u64>,
-    by_origin: HashMap<Origin, u64>,
+    by_identifier: HashMap<Identifier, SubnetNumber>,
+    by_origin: HashMap<Origin, SubnetNumber>,
     pub(super) reservations: Reservations,
 }
 
 /// A hash that is the same after a restart and at all routers.
-fn hash(identifier: u64) -> u64 {
+fn hash(identifier: Identifier) -> u64 {
     splitmix::finalise(identifier)
 }
 
@@ -156,17 +168,17 @@ impl Clients {
     }
 
     /// The client that has a subnet.
-    pub(super) fn get(&self, subnet: u64) -> Option<&Client> {
+    pub(super) fn get(&self, subnet: SubnetNumber) -> Option<&Client> {
         self.by_subnet.get(&subnet)
     }
 
     /// As [`get`](Self::get). The caller must not change the client's origin or identifier, which are keys.
-    pub(super) fn get_mut(&mut self, subnet: u64) -> Option<&mut Client> {
+    pub(super) fn get_mut(&mut self, subnet: SubnetNumber) -> Option<&mut Client> {
         self.by_subnet.get_mut(&subnet)
     }
 
     /// The subnet of the client behind an IPv4 address and port, or a metalink.
-    pub(super) fn subnet_at(&self, origin: &Origin) -> Option<u64> {
+    pub(super) fn subnet_at(&self, origin: &Origin) -> Option<SubnetNumber> {
         self.by_origin.get(origin).copied()
     }
 
@@ -176,19 +188,26 @@ impl Clients {
     }
 
     /// The subnets of the clients that send to this router.
-    pub(super) fn local_subnets(&self) -> impl Iterator<Item = u64> {
-        self.by_subnet.iter().filter(|(_, client)| client.is_local).map(|(subnet, _)| *subnet)
+    pub(super) fn local_subnets(&self) -> impl Iterator<Item = SubnetNumber> {
+        self.by_subnet.iter().filter(|(_, client)| client.sends_here).map(|(subnet, _)| *subnet)
     }
 
     /// Records a client of another router with the same prefix.
-    pub(super) fn learn(&mut self, now: Duration, subnet: u64, sender: Sender, identifier: u64, way: ReturnPath) {
+    pub(super) fn learn(
+        &mut self,
+        now: Duration,
+        subnet: SubnetNumber,
+        sender: Sender,
+        identifier: Identifier,
+        return_path: ReturnPath,
+    ) {
         if self.reservations.permits(subnet, sender, Some(identifier)) {
-            self.place(now, subnet, identifier, way, false);
+            self.place(now, subnet, identifier, return_path, ServedBy::Peer);
         }
     }
 
     /// Takes over a reservation of another router, or of an earlier run. Any other client loses the subnet.
-    pub(super) fn learn_owner(&mut self, subnet: u64, owner: Owner) {
+    pub(super) fn take_over_reservation(&mut self, subnet: SubnetNumber, owner: Owner) {
         let before = self.reservations.owner(subnet);
         self.reservations.reserve(subnet, owner);
         if self.reservations.owner(subnet) != before {
@@ -197,7 +216,14 @@ impl Clients {
     }
 
     /// Records an identified client in a subnet, in place of any other client.
-    fn place(&mut self, now: Duration, subnet: u64, identifier: u64, way: ReturnPath, is_local: bool) {
+    fn place(
+        &mut self,
+        now: Duration,
+        subnet: SubnetNumber,
+        identifier: Identifier,
+        return_path: ReturnPath,
+        served_by: ServedBy,
+    ) {
         // An identifier has at most one unreserved subnet.
         if let Some(other) = self.subnet_of(identifier)
             && other != subnet
@@ -206,49 +232,55 @@ impl Clients {
             self.remove(other);
         }
 
+        let sends_here = served_by == ServedBy::ThisRouter;
         let client = match self.remove(subnet) {
-            Some(same) if same.identifier == Some(identifier) => same.moved(now, way, is_local),
-            _ => Client { identifier: Some(identifier), is_local, ..Client::new(now, way) },
+            Some(same) if same.identifier == Some(identifier) => same.moved(now, return_path, sends_here),
+            _ => Client { identifier: Some(identifier), sends_here, ..Client::new(now, return_path) },
         };
         self.insert(subnet, client);
     }
 
     /// The subnet of an identified client, unless it is reserved.
-    pub(super) fn subnet_of(&self, identifier: u64) -> Option<u64> {
+    pub(super) fn subnet_of(&self, identifier: Identifier) -> Option<SubnetNumber> {
         self.by_identifier.get(&identifier).copied()
     }
 
-    fn is_reserved(&self, subnet: u64) -> bool {
+    fn is_reserved(&self, subnet: SubnetNumber) -> bool {
         self.reservations.owner(subnet).is_some()
     }
 
-    /// Assigns a subnet to an identified client, whose packets return by `way` from now on. `reported` is the subnet
-    /// from which it has sent. `None`: all subnets are in use.
+    /// Assigns a subnet to an identified client, whose packets return by `return_path` from now on. `reported` is
+    /// the subnet from which it has sent. `None`: all subnets are in use.
     pub(super) fn assign(
         &mut self,
         now: Duration,
         sender: Sender,
-        identifier: u64,
-        way: ReturnPath,
-        reported: Option<u64>,
-    ) -> Option<u64> {
+        identifier: Identifier,
+        return_path: ReturnPath,
+        reported: Option<SubnetNumber>,
+    ) -> Option<SubnetNumber> {
         // A client keeps the subnet that it has. A new one gets a free subnet, or else an idle one of its own machine.
         let subnet = self
             .reservations
             .subnet_of(sender, identifier)
-            .or_else(|| self.in_use_by(identifier, &way.origin, reported))
+            .or_else(|| self.present_subnet(identifier, &return_path.origin, reported))
             .or_else(|| self.free_subnet(now, identifier))
             .or_else(|| self.unused_reservation(now, sender))?;
 
         if let Sender::Machine(machine) = sender {
             self.reservations.reserve(subnet, Owner { machine, identifier });
         }
-        self.place(now, subnet, identifier, way, true);
+        self.place(now, subnet, identifier, return_path, ServedBy::ThisRouter);
         Some(subnet)
     }
 
     /// The unreserved subnet that a client has.
-    fn in_use_by(&self, identifier: u64, origin: &Origin, reported: Option<u64>) -> Option<u64> {
+    fn present_subnet(
+        &self,
+        identifier: Identifier,
+        origin: &Origin,
+        reported: Option<SubnetNumber>,
+    ) -> Option<SubnetNumber> {
         // The reported subnet comes first, because a client that has moved before its identification has got a second one.
         if let Some(subnet) = reported
             && self.may_have_had(identifier, subnet)
@@ -263,7 +295,8 @@ impl Clients {
 
     /// Whether the unidentified user of a subnet may be this client, from before a restart of the router. It may if
     /// [`free_subnet`](Self::free_subnet) could have given it that subnet.
-    fn may_have_had(&self, identifier: u64, subnet: u64) -> bool {
+    fn may_have_had(&self, identifier: Identifier, subnet: SubnetNumber) -> bool {
+        // Slot 0 is subnet 1, as in `free_subnet`.
         let slots = self.subnets - 1;
         let first_slot = hash(identifier) % slots;
         // A client may report any subnet, also the router's own, which is 0.
@@ -275,24 +308,24 @@ impl Clients {
     }
 
     /// A subnet that a machine has reserved for an earlier client of its own.
-    fn unused_reservation(&self, now: Duration, sender: Sender) -> Option<u64> {
+    fn unused_reservation(&self, now: Duration, sender: Sender) -> Option<SubnetNumber> {
         let Sender::Machine(machine) = sender else { return None };
         self.reservations.subnets_of(machine).find(|subnet| self.is_unused(now, *subnet))
     }
 
-    fn is_unused(&self, now: Duration, subnet: u64) -> bool {
+    fn is_unused(&self, now: Duration, subnet: SubnetNumber) -> bool {
         self.by_subnet.get(&subnet).is_none_or(|client| now.saturating_sub(client.heard_at) >= CLIENT_TIMEOUT)
     }
 
     /// Gives a subnet to the unidentified client that sends from it, which may have got it before this router
-    /// restarted. The subnet must have no client, or one that [is gone](Client::is_gone).
-    pub(super) fn adopt(&mut self, now: Duration, subnet: u64, way: ReturnPath) {
+    /// restarted. The subnet must have no client, or one that [has been silent](Client::may_be_taken_over).
+    pub(super) fn adopt(&mut self, now: Duration, subnet: SubnetNumber, return_path: ReturnPath) {
         self.remove(subnet);
-        self.insert(subnet, Client::new(now, way));
+        self.insert(subnet, Client::new(now, return_path));
     }
 
     /// The first free subnet in the probe sequence of an identifier.
-    fn free_subnet(&self, now: Duration, identifier: u64) -> Option<u64> {
+    fn free_subnet(&self, now: Duration, identifier: Identifier) -> Option<SubnetNumber> {
         // Slot 0 is subnet 1, because subnet 0 is the router's.
         let slots = self.subnets - 1;
         let first_slot = hash(identifier) % slots;
@@ -306,12 +339,12 @@ impl Clients {
     }
 
     /// Adds a client to all three maps. The subnet must have none.
-    fn insert(&mut self, subnet: u64, client: Client) {
+    fn insert(&mut self, subnet: SubnetNumber, client: Client) {
         // There is one client behind each address and port.
-        if let Some(before) = self.subnet_at(&client.way.origin) {
+        if let Some(before) = self.subnet_at(&client.return_path.origin) {
             self.remove(before);
         }
-        self.by_origin.insert(client.way.origin, subnet);
+        self.by_origin.insert(client.return_path.origin, subnet);
         if let Some(identifier) = client.identifier
             && !self.is_reserved(subnet)
         {
@@ -320,9 +353,9 @@ impl Clients {
         self.by_subnet.insert(subnet, client);
     }
 
-    fn remove(&mut self, subnet: u64) -> Option<Client> {
+    fn remove(&mut self, subnet: SubnetNumber) -> Option<Client> {
         let client = self.by_subnet.remove(&subnet)?;
-        self.by_origin.remove(&client.way.origin);
+        self.by_origin.remove(&client.return_path.origin);
         if let Some(identifier) = client.identifier
             && self.subnet_of(identifier) == Some(subnet)
         {

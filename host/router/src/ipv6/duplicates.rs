@@ -7,7 +7,8 @@ use std::fmt;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
-use dmux_wire::{GatewayId, Origin};
+use dmux_host_encryption::session_at;
+use dmux_wire::Origin;
 
 /// Minimum time between two reports, because forged packets can cause them.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,10 +37,12 @@ impl fmt::Display for DuplicateClient {
 
 /// An origin in the words of the log.
 fn describe(origin: Origin) -> String {
+    // The made-up origin of a session has the form of a metalink.
+    if let Some(session) = session_at(&origin) {
+        return format!("encrypted session {session}");
+    }
     match origin {
         Origin::Client { address, port, .. } => format!("{address}:{port}"),
-        // No gateway has the id 0, which marks the origins of sessions.
-        Origin::Metalink { mli, gateway: GatewayId(0) } => format!("encrypted session {mli}"),
         Origin::Metalink { mli, gateway } => format!("metalink {mli} of gateway {gateway}"),
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A client may send only from its own subnet, a /64 of the router's prefix. The router knows a client by its *origin*:
 //! its IPv4 address and port, or its metalink. If origin and subnet do not match, the router *identifies* the sender:
-//! it asks for its link-local address, which stays the same when a client moves.
+//! it asks for its link-local address, which stays the same when a client moves. A `Sender` says whether the origin
+//! proves that the client is a certain member of the network (a *joined machine*), for which a subnet may be reserved.
 //!
 //! | packet | verdict |
 //! | --- | --- |
@@ -20,6 +21,7 @@ use dmux_host_base::path_mtu::MIN_PROBE;
 use dmux_wire::ipv6::echo_answer;
 use dmux_wire::{Ipv6, Origin};
 
+use super::prefix::{ROUTER_SUBNET, SubnetNumber};
 use super::reservations::Sender;
 use super::{FirstHop, Verdict};
 use crate::{Delivery, ReturnPath};
@@ -47,24 +49,24 @@ impl FirstHop {
         self.delivered_from(now, delivery, delivery.origin)
     }
 
-    /// As [`delivered`](Self::delivered). `client` is the origin that the gateway has named. The delivery's origin
-    /// differs from it if it names an encrypted session.
-    pub(super) fn delivered_from(&mut self, now: Duration, delivery: &Delivery<'_>, client: Origin) -> Verdict {
-        let way = delivery.way();
+    /// As [`delivered`](Self::delivered). `real_origin` is the one that the gateway has named. For a decrypted packet,
+    /// the delivery has a made-up origin in its place, which stands for the session.
+    pub(super) fn delivered_from(&mut self, now: Duration, delivery: &Delivery<'_>, real_origin: Origin) -> Verdict {
+        let return_path = delivery.way();
         let packet = delivery.packet;
-        let sender = self.sender(client);
+        let sender = self.proven_sender(real_origin);
 
         // Zeros are a keepalive or an MTU probe; Ethernet pads short ones.
         if packet.iter().all(|byte| *byte == 0) {
-            return Verdict::answering(self.handle_zeros(now, way, packet));
+            return Verdict::answering(self.answer_keepalive_or_probe(now, return_path, packet));
         }
         let Ok((header, payload)) = Ipv6::parse(packet) else {
             self.dropped.malformed += 1;
             return Verdict::default();
         };
         if header.src.is_unicast_link_local() {
-            let answer = self.handle_link_local(now, way, sender, &header, payload);
-            return Verdict { pass: false, released: self.release_waiting(&way), answer };
+            let answer = self.handle_link_local(now, return_path, sender, &header, payload);
+            return Verdict { pass: false, released: self.release_waiting(&return_path), answer };
         }
 
         // `dmux ping` requests echoes from all routers. Its source address is not from this router.
@@ -79,13 +81,13 @@ impl FirstHop {
         }
 
         match self.prefix.subnet(header.src) {
-            Some(subnet) if subnet != 0 => self.handle_data(now, way, sender, subnet, packet),
+            Some(subnet) if subnet != ROUTER_SUBNET => self.handle_data(now, return_path, sender, subnet, packet),
             // The client uses an address of another router's prefix. Once identified, it gets a prefix here.
             None if is_host_address(header.src) => {
                 self.dropped.foreign += 1;
                 // Nothing is stored about this sender, so the counter of all such packets numbers the attempts.
                 let attempt = self.dropped.foreign;
-                Verdict::answering(self.identify_sender(now, way, packet, header.src, attempt))
+                Verdict::answering(self.identify_sender(now, return_path, packet, header.src, attempt))
             }
             _ => {
                 self.dropped.foreign += 1;
@@ -95,31 +97,39 @@ impl FirstHop {
     }
 
     /// Handles a packet from an address in a client's subnet.
-    fn handle_data(&mut self, now: Duration, way: ReturnPath, sender: Sender, subnet: u64, packet: &[u8]) -> Verdict {
-        let answer = match self.source_owner(now, &way.origin, sender, subnet) {
-            SourceOwner::Sender => self.refresh(now, subnet, way),
+    fn handle_data(
+        &mut self,
+        now: Duration,
+        return_path: ReturnPath,
+        sender: Sender,
+        subnet: SubnetNumber,
+        packet: &[u8],
+    ) -> Verdict {
+        let answer = match self.source_owner(now, &return_path.origin, sender, subnet) {
+            SourceOwner::Sender => self.note_activity(now, subnet, return_path),
             SourceOwner::MovedSender => None,
             SourceOwner::NoClient => {
                 // The sender may have got the subnet before this router restarted.
-                self.clients.adopt(now, subnet, way);
-                self.identify(now, way, packet)
+                self.clients.adopt(now, subnet, return_path);
+                self.identify(now, return_path, packet)
             }
             SourceOwner::Unclear => {
-                let lost = self.waiting.keep(now, way.origin, packet);
-                self.dropped.foreign += lost;
-                let attempt = self.waiting.count(&way.origin);
+                let dropped_packets = self.waiting.push(now, return_path.origin, packet);
+                self.dropped.foreign += dropped_packets;
+                // Each queued packet causes a request, so their count numbers the attempts.
+                let attempt = self.waiting.count(&return_path.origin);
                 let source = self.prefix.address(subnet, 0);
-                return Verdict::answering(self.identify_sender(now, way, packet, source, attempt));
+                return Verdict::answering(self.identify_sender(now, return_path, packet, source, attempt));
             }
         };
         Verdict { pass: true, answer, ..Verdict::default() }
     }
 
-    fn source_owner(&self, now: Duration, origin: &Origin, sender: Sender, subnet: u64) -> SourceOwner {
+    fn source_owner(&self, now: Duration, origin: &Origin, sender: Sender, subnet: SubnetNumber) -> SourceOwner {
         match self.clients.get(subnet) {
-            Some(client) if client.way.origin == *origin => SourceOwner::Sender,
+            Some(client) if client.return_path.origin == *origin => SourceOwner::Sender,
             Some(client) if client.has_just_left(origin, now) => SourceOwner::MovedSender,
-            Some(client) if !client.is_gone(now) => SourceOwner::Unclear,
+            Some(client) if !client.may_be_taken_over(now) => SourceOwner::Unclear,
             // The subnet is unused. But the identified client at this origin has another subnet, so the packet is
             // another client's.
             _ if self.clients.is_identified(origin) => SourceOwner::Unclear,
@@ -130,22 +140,25 @@ impl FirstHop {
     }
 
     /// The answer to a keepalive or an MTU probe.
-    fn handle_zeros(&mut self, now: Duration, way: ReturnPath, packet: &[u8]) -> Option<Vec<u8>> {
+    fn answer_keepalive_or_probe(&mut self, now: Duration, return_path: ReturnPath, packet: &[u8]) -> Option<Vec<u8>> {
         // A client takes an echo for a sign that it is served, so an unknown client is identified first.
-        let Some(subnet) = self.clients.subnet_at(&way.origin) else { return self.identify(now, way, packet) };
+        let Some(subnet) = self.clients.subnet_at(&return_path.origin) else {
+            return self.identify(now, return_path, packet);
+        };
 
         if packet.len() >= MIN_PROBE.into() {
             // The echo of a probe shows that this length passes in both directions.
             return Some(packet.to_vec());
         }
-        self.refresh(now, subnet, way).or_else(|| self.test_identification(now, subnet, packet))
+        let advertisement = self.note_activity(now, subnet, return_path);
+        advertisement.or_else(|| self.test_whether_client_answers(now, subnet, packet))
     }
 
     /// The queued packets of the client at this origin, if their source addresses are in its subnet.
-    fn release_waiting(&mut self, way: &ReturnPath) -> Vec<Vec<u8>> {
-        let Some(subnet) = self.clients.subnet_at(&way.origin) else { return Vec::new() };
+    fn release_waiting(&mut self, return_path: &ReturnPath) -> Vec<Vec<u8>> {
+        let Some(subnet) = self.clients.subnet_at(&return_path.origin) else { return Vec::new() };
 
-        let mut packets = self.waiting.take(&way.origin);
+        let mut packets = self.waiting.take(&return_path.origin);
         let before = packets.len();
         packets.retain(|packet| {
             Ipv6::parse(packet).is_ok_and(|(header, _)| self.prefix.subnet(header.src) == Some(subnet))

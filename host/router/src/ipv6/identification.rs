@@ -49,7 +49,7 @@ pub(super) struct Answer<'a> {
 }
 
 /// Whether an attempt uses [`request_by_option`]. Every second one does, in case the kernel ignores echo requests.
-pub(super) fn is_by_option(attempt: u64) -> bool {
+pub(super) fn uses_option(attempt: u64) -> bool {
     attempt > 0 && attempt.is_multiple_of(2)
 }
 

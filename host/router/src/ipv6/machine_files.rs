@@ -1,6 +1,8 @@
 //! The files that an IPv6 router has in the directory of a joined machine. A thread of their own reads and writes them, so
 //! that a slow disk delays no packet.
 //!
+//! A *joined machine* is a member of the network that runs `dmux agent`, the *agent*.
+//!
 //! | file | written by | content |
 //! | --- | --- | --- |
 //! | ipv6-router.json | the agent | the *notice*: the gateways' addresses, and the removed machines |
@@ -95,6 +97,7 @@ impl Worker {
         let Some(notice) = read::<RouterNotice>(&self.directory.join(RouterNotice::FILE)) else { return };
         if self.notice.as_ref() != Some(&notice) {
             self.notice = Some(notice.clone());
+            // Only a gateway has the configuration of a controller.
             let is_on_gateway = self.directory.with_file_name("controller.toml").exists();
             // The router may be stopping.
             let _ = self.notices.send(Notice { of_gateways: notice, is_on_gateway });

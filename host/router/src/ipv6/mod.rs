@@ -10,6 +10,9 @@
 //! IPv4 address and port, or its metalink, and may change. The lower half of its link-local address stays, and is its
 //! *identifier*. The kernel of a client can do all of this, so clients need no IPv6-specific program.
 //!
+//! A *metalink* is a virtual link between a gateway and a client on its LAN. A *joined machine* is a member of the
+//! network that runs `dmux agent`, and has an *inner address*: its IPv4 address inside the agents' tunnels.
+//!
 //! [`TunSink`] does the IO, and asks the pure [`FirstHop`] about each packet. This file has the state of the first hop
 //! and its decisions about packets to clients. Its other methods are in the first five of these modules.
 //!
@@ -57,11 +60,12 @@ pub use duplicates::DuplicateClient;
 use duplicates::DuplicateReports;
 pub use peer_messages::ClientLocation;
 pub use peers::{PEER_PORT, Peers};
+use prefix::SubnetNumber;
 pub use prefix::{ParsePrefixError, RouterPrefix};
 use reservations::Sender;
 pub use tun::TunSink;
 use validation::Validation;
-use waiting::UnidentifiedPackets;
+use waiting::WaitingPackets;
 
 /// Maximum number of answers per second that are longer than the request. This limits amplification, because source
 /// addresses may be forged.
@@ -107,18 +111,19 @@ pub struct FirstHop {
     mtu: u32,
     clients: Clients,
     /// Packets whose sender has to identify itself first.
-    waiting: UnidentifiedPackets,
+    waiting: WaitingPackets,
     /// Subnets of clients whose return path is not yet sent to the other routers with this prefix.
-    news: Vec<u64>,
+    unshared: Vec<SubnetNumber>,
     dropped: Dropped,
     duplicates: DuplicateReports,
     /// The limit of answers that are longer than the request.
     longer_answers: RateLimiter,
-    /// `None` for an application that makes its own first hop, because it cannot ask whether a packet may be sent.
+    /// Which return paths are validated. Only a [`TunSink`] has this: an application that makes its own first hop
+    /// cannot ask whether a packet may be sent.
     validation: Option<Validation>,
     /// Whether a client's IPv4 address can prove that it is a joined machine. In a network without agents, any host may
     /// use the addresses of joined machines.
-    has_joined_clients: bool,
+    trusts_inner_addresses: bool,
 }
 
 impl FirstHop {
@@ -129,13 +134,13 @@ impl FirstHop {
             prefix,
             mtu: mtu.into(),
             clients,
-            waiting: UnidentifiedPackets::default(),
-            news: Vec::new(),
+            waiting: WaitingPackets::default(),
+            unshared: Vec::new(),
             dropped: Dropped::default(),
             duplicates: DuplicateReports::default(),
             longer_answers: RateLimiter::default(),
             validation: None,
-            has_joined_clients: false,
+            trusts_inner_addresses: false,
         }
     }
 
@@ -150,8 +155,8 @@ impl FirstHop {
     }
 
     /// What an origin proves about the client behind it.
-    fn sender(&self, origin: Origin) -> Sender {
-        if self.has_joined_clients { Sender::of(origin) } else { Sender::Stranger }
+    fn proven_sender(&self, origin: Origin) -> Sender {
+        if self.trusts_inner_addresses { Sender::of(origin) } else { Sender::Stranger }
     }
 
     /// The return path for a packet from the kernel to a client.
@@ -163,7 +168,7 @@ impl FirstHop {
             self.dropped.no_client += 1;
             return None;
         };
-        Some(client.way)
+        Some(client.return_path)
     }
 
     /// The ECN field for the datagram that carries a packet to its client.
@@ -175,16 +180,18 @@ impl FirstHop {
         }
 
         let client = self.prefix.subnet(header.dst).and_then(|subnet| self.clients.get(subnet));
-        if client.is_some_and(|client| client.is_local && client.takes_ecn) { inner } else { Ecn::NotEct }
+        // A congestion mark on the datagram is lost unless the client copies it to the packet.
+        let copies_marks = client.is_some_and(|client| client.sends_here && client.takes_ecn);
+        if copies_marks { inner } else { Ecn::NotEct }
     }
 
     /// The return path for a packet that a peer has relayed. `None` if the client has moved on, because two routers
     /// could otherwise pass the packet back and forth.
-    fn relayed(&mut self, packet: &[u8]) -> Option<ReturnPath> {
+    fn return_path_of_relayed(&mut self, packet: &[u8]) -> Option<ReturnPath> {
         let (header, _) = Ipv6::parse(packet).ok()?;
         let subnet = self.prefix.subnet(header.dst)?;
         match self.clients.get(subnet) {
-            Some(client) if client.is_local => Some(client.way),
+            Some(client) if client.sends_here => Some(client.return_path),
             _ => {
                 self.dropped.no_client += 1;
                 None

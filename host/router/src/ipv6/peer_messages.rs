@@ -18,6 +18,7 @@ use std::net::SocketAddrV4;
 use dmux_wire::ShimKind;
 use dmux_wire::frame::Datagram;
 
+use super::prefix::UpperHalf;
 use super::reservations::Reservation;
 use crate::{Addressed, ReturnPath, WAY_LEN, relay};
 
@@ -98,7 +99,7 @@ pub(super) enum PeerMessage {
     /// The path MTU of a client that sends to the peer.
     PathMtu {
         /// The upper half of the client's addresses.
-        upper: u64,
+        upper: UpperHalf,
         mtu: u16,
     },
     /// A packet for a client whose keys this router has.
@@ -132,7 +133,7 @@ pub(super) fn parse(message: &[u8]) -> Option<PeerMessage> {
 }
 
 /// The message with the path MTU of the client whose addresses have this upper half.
-pub(super) fn path_mtu_message(upper: u64, mtu: u16) -> Vec<u8> {
+pub(super) fn path_mtu_message(upper: UpperHalf, mtu: u16) -> Vec<u8> {
     [&[VERSION, PATH_MTU][..], &upper.to_be_bytes(), &mtu.to_be_bytes()].concat()
 }
 

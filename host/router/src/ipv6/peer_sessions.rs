@@ -1,8 +1,11 @@
 //! The encryption between *peers*: IPv6 routers with the same prefix. Pure; `peers.rs` calls it.
 //!
-//! The sessions are those of a [`Mesh`], with the public keys in the gateway's list of routers. Peers of earlier
-//! releases have no encryption, and cannot say so. So a router sends *beacons*, datagrams of one byte, to each peer
-//! without a session. A peer that runs and sends none gets its messages in the clear, unless encryption is required.
+//! A [`Mesh`] keeps an encrypted session with each peer in its set `wanted`, and queues the datagrams for that in its
+//! `output`. The peers' public keys come from the gateway's list of routers.
+//!
+//! Peers of earlier releases have no encryption, and cannot say so. So a router sends *beacons*, datagrams of one byte,
+//! to each peer without a session. A peer that runs and sends none gets its messages in the clear, unless encryption is
+//! required.
 //!
 //! ```text
 //!  Unknown ── a message in the clear, or no beacon for two seconds ──▶ Clear
@@ -24,7 +27,7 @@ const VERSION: u8 = 2;
 const SESSIONS: Protocol = Protocol { name: "ipv6", interval: Duration::from_millis(200) };
 /// Time without a beacon after which a running peer is of an earlier release.
 const BEACON_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time after which the gateway's controller is too old to list keys.
+/// Time without a list after which the gateway's controller counts as too old to list keys.
 const LIST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How a peer gets its messages.
@@ -51,6 +54,7 @@ impl Listener for States {
     type Update = ();
 
     fn changed(&mut self, peer: Ipv4Addr, is_established: bool) {
+        // This holds also after a session has ended, so that lost datagrams cannot turn the encryption off.
         self.all.insert(peer, State::Encrypted);
         if is_established {
             self.new.push(peer);
@@ -85,7 +89,7 @@ impl PeerSessions {
     }
 
     /// Whether the gateway lists no routers, so that no session can come about.
-    fn lacks_keys(&self, now: Duration) -> bool {
+    fn gets_no_key_list(&self, now: Duration) -> bool {
         self.registered.is_none() && now >= LIST_TIMEOUT
     }
 
@@ -129,7 +133,7 @@ impl PeerSessions {
         };
 
         // The peer supports encryption, so the wait for a session goes on, as long as this router can get its key.
-        if !self.lacks_keys(now)
+        if !self.gets_no_key_list(now)
             && let Some(State::Unknown { since }) = self.states.all.get_mut(&peer)
         {
             *since = now;
@@ -158,7 +162,7 @@ impl PeerSessions {
 
     /// Falls back to the clear with a peer that may be running, and has sent no beacon for too long.
     fn check_beacon_timeout(&mut self, now: Duration, peer: Ipv4Addr) {
-        let may_run = self.lacks_keys(now) || self.registered.as_ref().is_some_and(|all| all.contains(&peer));
+        let may_run = self.gets_no_key_list(now) || self.registered.as_ref().is_some_and(|all| all.contains(&peer));
         let state = self.states.all.entry(peer).or_insert(State::Unknown { since: now });
         let State::Unknown { since } = state else { return };
         if !may_run {

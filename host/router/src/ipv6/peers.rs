@@ -6,6 +6,8 @@
 //!
 //! Peers are configured, or taken from the gateway's list of routers. `peer_sessions.rs` encrypts the messages. Without
 //! it, routers authenticate each other by IPv4 address only.
+//!
+//! Only one router has the keys of an encrypted client, so the others *relay* that client's packets to it (`relay.rs`).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,6 +31,7 @@ use super::peer_messages::{
     self, ClientLocation, HELLO_MESSAGE, PeerMessage, client_messages, path_mtu_message, reservation_messages,
 };
 use super::peer_sessions::PeerSessions;
+use super::prefix::UpperHalf;
 use super::reservations::Reservation;
 use crate::{Outgoing, PeersByProtocol, relay};
 
@@ -56,7 +59,7 @@ pub struct Peers {
 /// The state of the encryption between peers.
 #[derive(Debug, Clone)]
 struct Encryption {
-    /// The tasks of [`Peers::answer`] share them.
+    /// The tasks of [`Peers::answer_hello`] share them.
     sessions: Arc<Mutex<PeerSessions>>,
     credentials: watch::Receiver<Credentials>,
     started: Instant,
@@ -95,7 +98,8 @@ struct Discovery {
     provider: Option<ProviderId>,
     /// The configured peers, which stay.
     fixed: Vec<SocketAddr>,
-    /// Peers that lack this router's clients. Their sessions may have outlasted a gap in their registration.
+    /// Peers that the list has just added, and that still need a hello. Waiting for a new session would not do, because
+    /// an old one may have outlasted a gap in the peer's registration.
     new: Vec<SocketAddr>,
 }
 
@@ -158,7 +162,8 @@ impl Peers {
         Self { own: SocketAddrV4::new(own, PEER_PORT), encryption: AssertUnwindSafe(Some(encryption)), ..self }
     }
 
-    /// Takes over the gateway's list.
+    /// Makes the configured routers and the listed ones of the provider the peers. The sessions get the listed keys,
+    /// and are `wanted` with exactly these peers.
     fn follow_list(&mut self) {
         let Some(Discovery { listed, provider, fixed, new }) = &mut *self.discovery else {
             return;
@@ -197,7 +202,7 @@ impl Peers {
     }
 
     /// Sends packets to the peer that has their client's keys. Returns `false` for all other packets.
-    pub(super) fn relay(&self, outgoing: &Outgoing) -> bool {
+    pub(super) fn try_relay(&self, outgoing: &Outgoing) -> bool {
         let Outgoing { gateway, payloads, length } = outgoing;
         // Without sessions, the router's transport sends them to the peer, as it would to a gateway.
         if self.encryption.is_none() {
@@ -276,7 +281,7 @@ impl Peers {
     }
 
     /// Sends some clients to all peers.
-    pub(super) fn send_to_all(&self, clients: &[ClientLocation]) {
+    pub(super) fn send_clients(&self, clients: &[ClientLocation]) {
         for message in client_messages(self.own, clients) {
             self.broadcast(&message);
         }
@@ -290,7 +295,7 @@ impl Peers {
     }
 
     /// Sends the path MTU of a client to all peers.
-    pub(super) fn send_path_mtu(&self, upper: u64, mtu: u16) {
+    pub(super) fn send_path_mtu(&self, upper: UpperHalf, mtu: u16) {
         self.broadcast(&path_mtu_message(upper, mtu));
     }
 
@@ -307,7 +312,7 @@ impl Peers {
     }
 
     /// Sends reservations and clients to a peer that has started, in a separate task.
-    pub(super) fn answer(&self, peer: SocketAddr, reservations: &[Reservation], clients: &[ClientLocation]) {
+    pub(super) fn answer_hello(&self, peer: SocketAddr, reservations: &[Reservation], clients: &[ClientLocation]) {
         let socket = self.socket.clone();
         let encryption = self.encryption.clone();
         let messages: Vec<_> = reservation_messages(reservations).chain(client_messages(self.own, clients)).collect();
@@ -345,7 +350,7 @@ mod tests {
         let (from, said) = tokio::time::timeout(patience, first.receive()).await.unwrap();
         assert_eq!(said, PeerMessage::Hello);
         let all: Vec<_> = (0..10_000).map(known).collect();
-        first.answer(from, &[], &all);
+        first.answer_hello(from, &[], &all);
         let mut heard = Vec::new();
         while heard.len() < all.len() {
             if let (_, PeerMessage::Clients(clients)) = tokio::time::timeout(patience, second.receive()).await.unwrap()
@@ -375,7 +380,7 @@ mod tests {
         let [mut near, mut far] = [(); 2].map(|()| FirstHop::new("2001:db8:7::/48".parse().unwrap(), 1456));
         let way = ReturnPath { origin: session_origin(0xab_cdef), ..known(1).way };
         let subnet = near.clients.assign(now, Sender::Stranger, 0xa1, way, None).unwrap();
-        near_peers.send_to_all(&near.everybody());
+        near_peers.send_clients(&near.everybody());
         let PeerMessage::Clients(clients) = next(&mut far_peers).await else { panic!("the client") };
         far.learn(now, &clients[0]);
 
@@ -388,7 +393,7 @@ mod tests {
             router.send_to(&relay.answer(packet), relay.gateway).await.unwrap();
         }
         assert_eq!(next(&mut near_peers).await, PeerMessage::Relayed(packet.clone()));
-        assert_eq!(near.relayed(&packet), Some(way));
-        assert_eq!(far.relayed(&packet), None, "a packet is relayed once, so that it cannot loop");
+        assert_eq!(near.return_path_of_relayed(&packet), Some(way));
+        assert_eq!(far.return_path_of_relayed(&packet), None, "a packet is relayed once, so that it cannot loop");
     }
 }

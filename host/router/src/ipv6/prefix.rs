@@ -16,18 +16,28 @@ const LONGEST: u8 = 63;
 /// Shortest prefix: it already has more subnets than clients are possible.
 const SHORTEST: u8 = 16;
 
+/// The number of a /64 within the router's prefix. Subnet 0 is the router's own.
+pub(super) type SubnetNumber = u64;
+/// The first 64 bits of an address. For a client: the router's prefix, followed by the number of the subnet.
+pub(super) type UpperHalf = u64;
+/// The last 64 bits of an address. Those of a client's link-local address identify the client.
+pub(super) type Identifier = u64;
+
+/// The number of the subnet that has the router's own address.
+pub(super) const ROUTER_SUBNET: SubnetNumber = 0;
+
 /// The first 64 bits of an address: its /64 prefix.
-pub(super) fn upper_half(address: Ipv6Addr) -> u64 {
+pub(super) fn upper_half(address: Ipv6Addr) -> UpperHalf {
     (address.to_bits() >> 64) as u64
 }
 
 /// The last 64 bits of an address.
-pub(super) fn interface_identifier(address: Ipv6Addr) -> u64 {
+pub(super) fn interface_identifier(address: Ipv6Addr) -> Identifier {
     address.to_bits() as u64
 }
 
 /// The first address of the /64 with this upper half.
-pub(super) fn first_address(upper: u64) -> Ipv6Addr {
+pub(super) fn first_address(upper: UpperHalf) -> Ipv6Addr {
     Ipv6Addr::from_bits(u128::from(upper) << 64)
 }
 
@@ -35,7 +45,7 @@ pub(super) fn first_address(upper: u64) -> Ipv6Addr {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RouterPrefix {
     /// Upper half of the first address.
-    upper: u64,
+    upper: UpperHalf,
     length: u8,
 }
 
@@ -46,30 +56,30 @@ impl RouterPrefix {
     }
 
     /// The subnet that contains an address.
-    pub(super) fn subnet(self, address: Ipv6Addr) -> Option<u64> {
+    pub(super) fn subnet(self, address: Ipv6Addr) -> Option<SubnetNumber> {
         // For an address outside the prefix, some of the prefix's bits remain.
         let subnet = upper_half(address) ^ self.upper;
         if subnet < self.subnets() { Some(subnet) } else { None }
     }
 
     /// The upper half of a subnet's addresses.
-    pub(super) fn upper(self, subnet: u64) -> u64 {
+    pub(super) fn upper(self, subnet: SubnetNumber) -> UpperHalf {
         self.upper | subnet
     }
 
     /// The inverse of [`upper`](Self::upper), for the subnets of clients.
-    pub(super) fn client_subnet(self, upper: u64) -> Option<u64> {
-        self.subnet(first_address(upper)).filter(|subnet| *subnet != 0)
+    pub(super) fn client_subnet(self, upper: UpperHalf) -> Option<SubnetNumber> {
+        self.subnet(first_address(upper)).filter(|subnet| *subnet != ROUTER_SUBNET)
     }
 
     /// An address in a subnet.
-    pub(super) fn address(self, subnet: u64, identifier: u64) -> Ipv6Addr {
+    pub(super) fn address(self, subnet: SubnetNumber, identifier: Identifier) -> Ipv6Addr {
         Ipv6Addr::from_bits(u128::from(self.upper | subnet) << 64 | u128::from(identifier))
     }
 
     /// The router's own address.
     pub fn own(self) -> Ipv6Addr {
-        self.address(0, 1)
+        self.address(ROUTER_SUBNET, 1)
     }
 
     /// Its length in bits.

@@ -1,6 +1,8 @@
 //! The subnets (each a /64 of the router's prefix) that belong to joined machines, however long these are silent. Pure;
 //! `clients.rs` asks it before it assigns a subnet.
 //!
+//! A *joined machine* is a member of the network that runs `dmux agent`, its *agent*.
+//!
 //! A client's link-local address does not prove which machine it is, because copies of one disk image have the same.
 //! But each joined machine has an *inner address*, its IPv4 address inside the agents' tunnels, and the agents pass a
 //! packet from that address only out of the tunnel of that machine's key. So the inner address names the owner.
@@ -11,6 +13,8 @@ use std::net::Ipv4Addr;
 use dmux_wire::Origin;
 use dmux_wire::internal::INNER_PREFIX;
 use serde::{Deserialize, Serialize};
+
+use super::prefix::{Identifier, SubnetNumber, UpperHalf};
 
 /// Maximum subnets of one machine, so that it cannot reserve the whole prefix. Its further clients keep their subnets only
 /// while they are active.
@@ -23,7 +27,8 @@ pub(super) enum Sender {
     Machine(Ipv4Addr),
     /// A host that is no joined machine.
     Stranger,
-    /// A metalink names no machine, and neither does a peer's encrypted session. So the link-local address decides.
+    /// A client on a metalink (a link on a gateway's LAN), or an encrypted client of another router. Neither origin has
+    /// the client's IPv4 address, so the link-local address decides.
     Unnamed,
 }
 
@@ -42,10 +47,10 @@ impl Sender {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Reservation {
     /// The upper half of the subnet's addresses.
-    pub upper: u64,
+    pub upper: UpperHalf,
     pub machine: Ipv4Addr,
     /// The lower half of the client's link-local address, because one machine may run several clients.
-    pub identifier: u64,
+    pub identifier: Identifier,
 }
 
 /// The client for which a subnet is reserved: its machine's inner address, and the lower half of its link-local
@@ -53,40 +58,40 @@ pub(super) struct Reservation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Owner {
     pub machine: Ipv4Addr,
-    pub identifier: u64,
+    pub identifier: Identifier,
 }
 
 /// The owners by the numbers of their subnets.
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
-    by_subnet: BTreeMap<u64, Owner>,
+    by_subnet: BTreeMap<SubnetNumber, Owner>,
     /// Each machine with each of its subnets.
-    by_machine: BTreeSet<(Ipv4Addr, u64)>,
+    by_machine: BTreeSet<(Ipv4Addr, SubnetNumber)>,
     /// The machines that have been removed from the network. They get no reservations.
     removed_machines: BTreeSet<Ipv4Addr>,
     /// The subnets whose owners have changed since [`take_changes`](Self::take_changes).
-    changes: Vec<u64>,
+    changes: Vec<SubnetNumber>,
 }
 
 impl Reservations {
     /// The owner of a subnet; `None` if it is not reserved.
-    pub fn owner(&self, subnet: u64) -> Option<Owner> {
+    pub fn owner(&self, subnet: SubnetNumber) -> Option<Owner> {
         self.by_subnet.get(&subnet).copied()
     }
 
     /// All reserved subnets with their owners.
-    pub fn all(&self) -> impl Iterator<Item = (u64, Owner)> {
+    pub fn all(&self) -> impl Iterator<Item = (SubnetNumber, Owner)> {
         self.by_subnet.iter().map(|(subnet, owner)| (*subnet, *owner))
     }
 
     /// The subnets that are reserved for the clients of a machine.
-    pub fn subnets_of(&self, machine: Ipv4Addr) -> impl Iterator<Item = u64> {
-        self.by_machine.range((machine, 0)..=(machine, u64::MAX)).map(|(_, subnet)| *subnet)
+    pub fn subnets_of(&self, machine: Ipv4Addr) -> impl Iterator<Item = SubnetNumber> {
+        self.by_machine.range((machine, 0)..=(machine, SubnetNumber::MAX)).map(|(_, subnet)| *subnet)
     }
 
     /// The subnet that is reserved for a client.
-    pub fn subnet_of(&self, sender: Sender, identifier: u64) -> Option<u64> {
-        let has_identifier = |subnet: &u64| self.by_subnet[subnet].identifier == identifier;
+    pub fn subnet_of(&self, sender: Sender, identifier: Identifier) -> Option<SubnetNumber> {
+        let has_identifier = |subnet: &SubnetNumber| self.by_subnet[subnet].identifier == identifier;
         match sender {
             Sender::Machine(machine) => self.subnets_of(machine).find(has_identifier),
             Sender::Unnamed => self.by_subnet.keys().copied().find(has_identifier),
@@ -95,7 +100,7 @@ impl Reservations {
     }
 
     /// Whether a sender may use a subnet. `identifier` is `None` before the sender is identified.
-    pub fn permits(&self, subnet: u64, sender: Sender, identifier: Option<u64>) -> bool {
+    pub fn permits(&self, subnet: SubnetNumber, sender: Sender, identifier: Option<Identifier>) -> bool {
         let Some(owner) = self.owner(subnet) else { return true };
         match sender {
             Sender::Machine(machine) => machine == owner.machine,
@@ -106,7 +111,7 @@ impl Reservations {
 
     /// Reserves a subnet, unless its owner has too many or is removed. Of two machines that different routers have given
     /// one subnet, that with the lower address keeps it, so that all routers agree.
-    pub fn reserve(&mut self, subnet: u64, owner: Owner) {
+    pub fn reserve(&mut self, subnet: SubnetNumber, owner: Owner) {
         let is_refused = match self.owner(subnet) {
             Some(present) => present == owner || present.machine < owner.machine,
             None => self.subnets_of(owner.machine).count() >= MAX_PER_MACHINE,
@@ -134,11 +139,11 @@ impl Reservations {
     }
 
     /// The subnets that were reserved or freed since the last call.
-    pub fn take_changes(&mut self) -> Vec<u64> {
+    pub fn take_changes(&mut self) -> Vec<SubnetNumber> {
         std::mem::take(&mut self.changes)
     }
 
-    fn release(&mut self, subnet: u64) {
+    fn release(&mut self, subnet: SubnetNumber) {
         if let Some(owner) = self.by_subnet.remove(&subnet) {
             self.by_machine.remove(&(owner.machine, subnet));
         }

@@ -6,12 +6,12 @@
 //!
 //!  device, or a peer ──▶ return path ──┬──▶ "packet too big" to the sender
 //!                                      ├──▶ the peer that has the client's keys
-//!                                      └──▶ fragments, if needed ──▶ held, if needed ──▶ ready ──▶ to a client
+//!                                      └──▶ fragments, if needed ──▶ validation, if needed ──▶ ready ──▶ to a client
 //! ```
 //!
-//! *Peers* are the other routers with the same prefix. Packets are *held* while the client has not shown that it
-//! receives at its return path (`validation.rs`). Until then the path is *limited*: it *admits* only a multiple of the
-//! bytes that have come from there, and the rest is held.
+//! *Peers* are the other routers with the same prefix. A return path *awaits validation* until its client has shown
+//! that it receives there (`validation.rs`). Meanwhile it has a credit, a multiple of the bytes that have come from
+//! there. Packets that the credit does not cover wait for the validation.
 //!
 //! A *joined machine* is a member of the network that runs the *agent*, `dmux agent`. The agent writes the *notice*, a
 //! file with the gateways' addresses and the removed machines. A *reservation* binds a subnet to a joined machine.
@@ -35,10 +35,10 @@ use dmux_wire::{Ipv6, Origin};
 use super::internet_only::{Decision, InternetOnly};
 use super::machine_files::MachineFiles;
 use super::peer_messages::PeerMessage;
-use super::prefix::{first_address, interface_identifier};
+use super::prefix::{SubnetNumber, first_address, interface_identifier};
 use super::reservations::Reservation;
 use super::validation::Validation;
-use super::waiting::UnidentifiedPackets;
+use super::waiting::WaitingPackets;
 use super::{FirstHop, Peers, RouterPrefix};
 use crate::denials::Denials;
 use crate::{Delivery, Outgoing, ReturnPath, Sink, TUNNEL_HEADERS_LEN};
@@ -58,7 +58,7 @@ pub struct TunSink {
     /// Packets that leave before the next ones from the kernel.
     ready: VecDeque<Outgoing>,
     /// Payloads that wait for the validation of their return path. Their client may already be identified.
-    held: UnidentifiedPackets,
+    awaiting_validation: WaitingPackets,
     /// Only on a joined machine.
     files: Option<MachineFiles>,
     started: Instant,
@@ -80,7 +80,7 @@ impl TunSink {
             path_mtus: PathMtus::default(),
             last_gateway: None,
             ready: VecDeque::new(),
-            held: UnidentifiedPackets::default(),
+            awaiting_validation: WaitingPackets::default(),
             files: None,
             started: Instant::now(),
         })
@@ -104,14 +104,14 @@ impl TunSink {
     #[doc(hidden)]
     pub fn run_on_joined_machine(&mut self, directory: &Path) -> io::Result<()> {
         let (files, reservations) = MachineFiles::open(directory)?;
-        self.first_hop.has_joined_clients = true;
+        self.first_hop.trusts_inner_addresses = true;
         self.first_hop.learn_reservations(&reservations);
         self.files = Some(files);
         Ok(())
     }
 
     /// Applies the agent's latest list of gateways and removed machines, if it has changed.
-    fn follow_notice(&mut self) {
+    fn apply_changed_notice(&mut self) {
         let Some(notice) = self.files.as_mut().and_then(MachineFiles::changed_notice) else { return };
         self.first_hop.clients.reservations.set_removed(&notice.of_gateways.removed);
         if let Some(filter) = &mut self.filter {
@@ -130,18 +130,19 @@ impl TunSink {
         changed.into_iter().filter_map(|subnet| self.first_hop.reservation_of(subnet)).collect()
     }
 
-    /// Handles a packet from the `client` that the gateway has named. Returns the answer.
+    /// Handles a packet from a client. Returns the answer.
     ///
-    /// `client` differs from the delivery's origin only for a decrypted packet, whose origin stands for its session.
-    fn receive(&mut self, delivery: &Delivery<'_>, client: Origin) -> Option<Vec<u8>> {
+    /// `real_origin` is the client's address as the gateway has named it. It differs from the delivery's origin only
+    /// for a decrypted packet, whose origin stands for its session.
+    fn receive(&mut self, delivery: &Delivery<'_>, real_origin: Origin) -> Option<Vec<u8>> {
         let now = self.started.elapsed();
-        self.follow_notice();
+        self.apply_changed_notice();
         if let Some((source, mtu)) = packet_too_big::parse_report(delivery.packet) {
             self.on_mtu_report(now, delivery, source, mtu);
             return None;
         }
 
-        let verdict = self.first_hop.delivered_from(now, delivery, client);
+        let verdict = self.first_hop.delivered_from(now, delivery, real_origin);
         let mut filter_answer = None;
         // These are earlier packets, which have waited for this one to identify their sender.
         for packet in &verdict.released {
@@ -151,7 +152,8 @@ impl TunSink {
             filter_answer = self.pass_to_kernel(now, delivery.packet);
         }
 
-        // A packet gets one answer. The first hop's is rare, and the client's retransmission then gets the filter's.
+        // A packet gets only one answer, and the first hop's comes first. That is rare, so the client gets the filter's
+        // answer when it retransmits.
         let answer = verdict.answer.or(filter_answer);
         self.validate_path(now, delivery, answer)
     }
@@ -159,12 +161,12 @@ impl TunSink {
     /// Counts a packet for the validation of its return path. Returns its answer, if that may be sent on this path.
     fn validate_path(&mut self, now: Duration, delivery: &Delivery<'_>, answer: Option<Vec<u8>>) -> Option<Vec<u8>> {
         let Some(subnet) = self.first_hop.count_received(delivery) else { return answer };
-        if !self.first_hop.is_limited(subnet) {
-            self.release_held(delivery.way());
+        if !self.first_hop.awaits_validation(subnet) {
+            self.release_awaiting_validation(delivery.way());
             return answer;
         }
 
-        let answer = answer.filter(|answer| self.first_hop.admits_message(subnet, answer.len()));
+        let answer = answer.filter(|answer| self.first_hop.spend_on_message(subnet, answer.len()));
         self.request_validation(now, subnet);
         answer
     }
@@ -172,35 +174,35 @@ impl TunSink {
     /// Records the path MTU that a client reports, and tells the peers. An unidentified client is ignored, and repeats
     /// its report.
     fn on_mtu_report(&mut self, now: Duration, delivery: &Delivery<'_>, source: Ipv6Addr, mtu: u16) {
-        let Some(subnet) = subnet_of(&self.first_hop, delivery, source) else { return };
+        let Some(subnet) = subnet_of_sender(&self.first_hop, delivery, source) else { return };
         self.path_mtus.set_for_client(now, subnet, mtu);
         if let Some(peers) = &self.peers {
             peers.send_path_mtu(self.first_hop.prefix.upper(subnet), mtu);
         }
     }
 
-    fn request_validation(&mut self, now: Duration, subnet: u64) {
-        if let Some((way, request)) = self.first_hop.validation_request(now, subnet) {
-            self.ready.push_back(Outgoing::single(way.gateway, way.answer(&request)));
+    fn request_validation(&mut self, now: Duration, subnet: SubnetNumber) {
+        if let Some((return_path, request)) = self.first_hop.validation_request(now, subnet) {
+            self.ready.push_back(Outgoing::single(return_path.gateway, return_path.answer(&request)));
         }
     }
 
     /// Lets the packets leave that have waited for the validation of this path.
-    fn release_held(&mut self, way: ReturnPath) {
+    fn release_awaiting_validation(&mut self, return_path: ReturnPath) {
         // This saves a lookup for each packet.
-        if self.held.is_empty() {
+        if self.awaiting_validation.is_empty() {
             return;
         }
-        for payload in self.held.take(&way.origin) {
-            self.ready.push_back(Outgoing::single(way.gateway, payload));
+        for payload in self.awaiting_validation.take(&return_path.origin) {
+            self.ready.push_back(Outgoing::single(return_path.gateway, payload));
         }
     }
 
-    /// Queues packets for the client of a subnet, or holds them until its return path is validated.
-    fn enqueue(&mut self, subnet: u64, outgoing: Outgoing) {
+    /// Queues packets for the client of a subnet, or keeps them until its return path is validated.
+    fn enqueue(&mut self, subnet: SubnetNumber, outgoing: Outgoing) {
         let packets = outgoing.payloads.len().div_ceil(outgoing.length);
         let bytes = outgoing.payloads.len() - packets * TUNNEL_HEADERS_LEN;
-        if self.first_hop.admits_data(subnet, packets, bytes) {
+        if self.first_hop.spend_on_data(subnet, packets, bytes) {
             self.ready.push_back(outgoing);
             return;
         }
@@ -208,7 +210,7 @@ impl TunSink {
         let now = self.started.elapsed();
         if let Some(client) = self.first_hop.clients.get(subnet) {
             for payload in outgoing.payloads.chunks(outgoing.length) {
-                self.held.keep(now, client.way.origin, payload);
+                self.awaiting_validation.push(now, client.return_path.origin, payload);
             }
         }
         self.request_validation(now, subnet);
@@ -217,9 +219,9 @@ impl TunSink {
     /// Passes the packets for a client on: to the peer that has its keys, or in fragments if its path needs them.
     fn dispatch(&mut self, outgoing: Outgoing, mtu: u16) {
         let first_packet = &outgoing.payloads[TUNNEL_HEADERS_LEN..outgoing.length];
-        let Some(subnet) = destination(&self.first_hop, first_packet) else { return };
+        let Some(subnet) = destination_subnet(&self.first_hop, first_packet) else { return };
         if let Some(peers) = &self.peers
-            && peers.relay(&outgoing)
+            && peers.try_relay(&outgoing)
         {
             return;
         }
@@ -251,7 +253,9 @@ impl TunSink {
         match message {
             PeerMessage::Hello => {
                 if let Some(peers) = &self.peers {
-                    peers.answer(from, &self.first_hop.reservations(), &self.first_hop.everybody());
+                    let reservations = self.first_hop.reservations();
+                    let own_clients = self.first_hop.everybody();
+                    peers.answer_hello(from, &reservations, &own_clients);
                 }
             }
             PeerMessage::Clients(clients) => {
@@ -261,7 +265,7 @@ impl TunSink {
                 }
             }
             PeerMessage::Reservations(reservations) => {
-                self.follow_notice();
+                self.apply_changed_notice();
                 self.first_hop.learn_reservations(&reservations);
                 self.save_reservations();
             }
@@ -296,10 +300,10 @@ impl Sink for TunSink {
         }
 
         let reservations = self.save_reservations();
-        let news = self.first_hop.news();
+        let changed_clients = self.first_hop.news();
         if let Some(peers) = &self.peers {
             peers.send_reservations(&reservations);
-            peers.send_to_all(&news);
+            peers.send_clients(&changed_clients);
         }
     }
 
@@ -314,18 +318,20 @@ impl Sink for TunSink {
             let on_packet = |packet: &[u8]| {
                 if batch.is_started() {
                     batch.append(packet);
-                } else if let Some(way) = self.first_hop.routed(packet) {
-                    let subnet = destination(&self.first_hop, packet);
-                    batch.start(&way, packet, self.path_mtus.to(self.started.elapsed(), subnet, way.gateway));
+                } else if let Some(return_path) = self.first_hop.routed(packet) {
+                    let subnet = destination_subnet(&self.first_hop, packet);
+                    let mtu = self.path_mtus.to_client(self.started.elapsed(), subnet, return_path.gateway);
+                    batch.start(&return_path, packet, mtu);
                 }
             };
             tokio::select! {
                 received = self.device.receive(on_packet) => received?,
                 (from, message) = next_peer_message(self.peers.as_mut()) => {
                     let Some(packet) = self.handle_peer_message(from, message) else { continue };
-                    let Some(way) = self.first_hop.relayed(&packet) else { continue };
-                    let subnet = destination(&self.first_hop, &packet);
-                    batch.start(&way, &packet, self.path_mtus.to(self.started.elapsed(), subnet, way.gateway));
+                    let Some(return_path) = self.first_hop.return_path_of_relayed(&packet) else { continue };
+                    let subnet = destination_subnet(&self.first_hop, &packet);
+                    let mtu = self.path_mtus.to_client(self.started.elapsed(), subnet, return_path.gateway);
+                    batch.start(&return_path, &packet, mtu);
                 }
             }
 
@@ -393,13 +399,13 @@ impl Batch {
     }
 
     /// Starts the batch with a packet, unless that is too long for its path.
-    fn start(&mut self, way: &ReturnPath, packet: &[u8], mtu: u16) {
+    fn start(&mut self, return_path: &ReturnPath, packet: &[u8], mtu: u16) {
         self.mtu = mtu;
 
         // Senders ignore MTUs below the minimum of IPv6, so packets up to that length are fragmented later.
         let longest = mtu.max(MIN_MTU);
         if packet.len() <= longest.into() {
-            self.outgoing = Some(Outgoing::single(way.gateway, way.answer(packet)));
+            self.outgoing = Some(Outgoing::single(return_path.gateway, return_path.answer(packet)));
         } else if self.too_big.is_none() {
             self.too_big = packet_too_big::answer(packet, longest);
         }
@@ -416,14 +422,14 @@ impl Batch {
 }
 
 /// The subnet of the client that sends from this origin, if the link-local address is the client's.
-fn subnet_of(first_hop: &FirstHop, delivery: &Delivery<'_>, link_local: Ipv6Addr) -> Option<u64> {
+fn subnet_of_sender(first_hop: &FirstHop, delivery: &Delivery<'_>, link_local: Ipv6Addr) -> Option<SubnetNumber> {
     let subnet = first_hop.clients.subnet_at(&delivery.origin)?;
     let identifier = first_hop.clients.get(subnet)?.identifier?;
     if identifier == interface_identifier(link_local) { Some(subnet) } else { None }
 }
 
 /// The subnet to which a packet is addressed.
-fn destination(first_hop: &FirstHop, packet: &[u8]) -> Option<u64> {
+fn destination_subnet(first_hop: &FirstHop, packet: &[u8]) -> Option<SubnetNumber> {
     let (header, _) = Ipv6::parse(packet).ok()?;
     first_hop.prefix.subnet(header.dst)
 }
@@ -465,10 +471,10 @@ mod tests {
         let shim = Shim::new(ShimKind::Forward, ProtocolId(41), ProviderId(7));
         let delivery = Delivery { gateway: "192.0.2.1:51700".parse().unwrap(), shim, origin, packet: &[] };
         let link_local = |identifier: u128| Ipv6Addr::from_bits(0xfe80 << 112 | identifier);
-        assert_eq!(subnet_of(&first_hop, &delivery, link_local(0xa1)), None);
+        assert_eq!(subnet_of_sender(&first_hop, &delivery, link_local(0xa1)), None);
         let subnet = first_hop.clients.assign(Duration::ZERO, Sender::Stranger, 0xa1, delivery.way(), None);
         assert!(subnet.is_some());
-        assert_eq!(subnet_of(&first_hop, &delivery, link_local(0xa1)), subnet);
-        assert_eq!(subnet_of(&first_hop, &delivery, link_local(0xa2)), None);
+        assert_eq!(subnet_of_sender(&first_hop, &delivery, link_local(0xa1)), subnet);
+        assert_eq!(subnet_of_sender(&first_hop, &delivery, link_local(0xa2)), None);
     }
 }

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! The requests are those of `identification.rs`, which clients of all releases answer. `return_paths.rs` calls this
-//! module, and names each client by the number of its subnet.
+//! module, and names each client by the number of its subnet. A *cookie* is a keyed hash of the path, which only a
+//! receiver on that path can repeat.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use dmux_wire::ipv4::IPV4_LEN;
 use dmux_wire::udp::UDP_LEN;
 
 use super::identification::{COOKIE_LEN, Cookie, MAX_REQUEST_LEN};
+use super::prefix::SubnetNumber;
 use crate::ReturnPath;
 
 /// Bytes that may be sent on a pending path for each byte that was received on it.
@@ -30,13 +32,13 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 /// A client's present return path.
 #[derive(Debug)]
 struct Path {
-    way: ReturnPath,
+    return_path: ReturnPath,
     state: State,
 }
 
 impl Path {
-    fn pending(way: ReturnPath) -> Self {
-        Self { way, state: State::Pending(Pending::default()) }
+    fn pending(return_path: ReturnPath) -> Self {
+        Self { return_path, state: State::Pending(Pending::default()) }
     }
 }
 
@@ -59,7 +61,7 @@ struct Pending {
 #[derive(Debug)]
 pub(super) struct Validation {
     cookies: Cookies<COOKIE_LEN>,
-    paths: HashMap<u64, Path>,
+    paths: HashMap<SubnetNumber, Path>,
 }
 
 /// Whether packets on both paths reach the same host. The gateway counts, because a forger can also name itself as one.
@@ -68,10 +70,10 @@ fn is_same(one: &ReturnPath, other: &ReturnPath) -> bool {
 }
 
 /// The bytes from which a path's cookie is made.
-fn name_of(way: &ReturnPath) -> Vec<u8> {
-    let mut name = way.gateway.ip().octets().to_vec();
-    name.extend(way.gateway.port().to_be_bytes());
-    way.origin.emit(&mut name);
+fn cookie_input(return_path: &ReturnPath) -> Vec<u8> {
+    let mut name = return_path.gateway.ip().octets().to_vec();
+    name.extend(return_path.gateway.port().to_be_bytes());
+    return_path.origin.emit(&mut name);
     name
 }
 
@@ -82,28 +84,28 @@ impl Validation {
     }
 
     /// The cookie for a request on this path.
-    pub fn cookie(&self, now: Duration, way: &ReturnPath) -> Cookie {
-        self.cookies.make(now, &name_of(way))
+    pub fn cookie(&self, now: Duration, return_path: &ReturnPath) -> Cookie {
+        self.cookies.make(now, &cookie_input(return_path))
     }
 
     /// Whether the client of a subnet has answered a request on this path.
-    pub fn is_validated(&self, subnet: u64, way: &ReturnPath) -> bool {
+    pub fn is_validated(&self, subnet: SubnetNumber, return_path: &ReturnPath) -> bool {
         let Some(path) = self.paths.get(&subnet) else { return false };
-        matches!(path.state, State::Validated) && is_same(&path.way, way)
+        matches!(path.state, State::Validated) && is_same(&path.return_path, return_path)
     }
 
     /// Handles the answer to a request.
-    pub fn on_answer(&mut self, now: Duration, subnet: u64, way: ReturnPath, cookie: Cookie) {
-        if self.cookies.check(now, &name_of(&way), &cookie) {
-            self.paths.insert(subnet, Path { way, state: State::Validated });
+    pub fn on_answer(&mut self, now: Duration, subnet: SubnetNumber, return_path: ReturnPath, cookie: Cookie) {
+        if self.cookies.check(now, &cookie_input(&return_path), &cookie) {
+            self.paths.insert(subnet, Path { return_path, state: State::Validated });
         }
     }
 
     /// Counts a packet of this length from a client's present path.
-    pub fn on_received(&mut self, subnet: u64, way: ReturnPath, length: usize) {
-        let path = self.paths.entry(subnet).or_insert_with(|| Path::pending(way));
-        if !is_same(&path.way, &way) {
-            *path = Path::pending(way);
+    pub fn on_received(&mut self, subnet: SubnetNumber, return_path: ReturnPath, length: usize) {
+        let path = self.paths.entry(subnet).or_insert_with(|| Path::pending(return_path));
+        if !is_same(&path.return_path, &return_path) {
+            *path = Path::pending(return_path);
         }
 
         if let State::Pending(pending) = &mut path.state {
@@ -111,18 +113,19 @@ impl Validation {
         }
     }
 
-    /// Whether a message of the router may be sent. It is counted then.
-    pub fn admits_message(&mut self, subnet: u64, length: usize) -> bool {
+    /// Spends credit on a message of the router. Returns whether the message may be sent.
+    pub fn spend_on_message(&mut self, subnet: SubnetNumber, length: usize) -> bool {
         self.spend(subnet, HEADERS + length, 0)
     }
 
     /// The same for packets from the internet. They leave room for a request, which alone can lift the limit.
-    pub fn admits_data(&mut self, subnet: u64, packets: usize, bytes: usize) -> bool {
-        self.spend(subnet, packets * HEADERS + bytes, HEADERS + MAX_REQUEST_LEN)
+    pub fn spend_on_data(&mut self, subnet: SubnetNumber, packets: usize, bytes: usize) -> bool {
+        let reserve = HEADERS + MAX_REQUEST_LEN;
+        self.spend(subnet, packets * HEADERS + bytes, reserve)
     }
 
-    /// The number of the request to the client that is due now, from 1. The caller makes it, and has it admitted.
-    pub fn due_request(&self, now: Duration, subnet: u64) -> Option<u64> {
+    /// The number of the request to the client that is due now, from 1. The caller builds it and spends credit on it.
+    pub fn due_request(&self, now: Duration, subnet: SubnetNumber) -> Option<u64> {
         match &self.paths.get(&subnet)?.state {
             State::Pending(pending) if now >= pending.next_request => Some(pending.requests + 1),
             _ => None,
@@ -130,7 +133,7 @@ impl Validation {
     }
 
     /// Counts a request, and delays the next one.
-    pub fn on_request_sent(&mut self, now: Duration, subnet: u64) {
+    pub fn on_request_sent(&mut self, now: Duration, subnet: SubnetNumber) {
         if let Some(Path { state: State::Pending(pending), .. }) = self.paths.get_mut(&subnet) {
             pending.requests += 1;
             pending.next_request = now + REQUEST_INTERVAL;
@@ -139,7 +142,7 @@ impl Validation {
 
     /// Takes `bytes` from a pending path's credit, if at least `reserve` remains then. Returns whether they may be
     /// sent.
-    fn spend(&mut self, subnet: u64, bytes: usize, reserve: usize) -> bool {
+    fn spend(&mut self, subnet: SubnetNumber, bytes: usize, reserve: usize) -> bool {
         let Some(path) = self.paths.get_mut(&subnet) else { return false };
         let State::Pending(pending) = &mut path.state else { return true };
         if pending.credit < bytes + reserve {
@@ -179,10 +182,10 @@ mod tests {
     #[test]
     fn a_forged_packet_ends_the_validation_and_earns_three_times_its_size() {
         let mut validation = validated(way_to(1));
-        assert!(validation.admits_data(SUBNET, 1000, 1000 * FULL_PACKET));
+        assert!(validation.spend_on_data(SUBNET, 1000, 1000 * FULL_PACKET));
 
         validation.on_received(SUBNET, way_to(2), FULL_PACKET);
-        let admitted = (0..100).filter(|_| validation.admits_message(SUBNET, FULL_PACKET)).count();
+        let admitted = (0..100).filter(|_| validation.spend_on_message(SUBNET, FULL_PACKET)).count();
         assert_eq!(admitted, AMPLIFICATION);
     }
 
@@ -198,9 +201,9 @@ mod tests {
     fn a_stream_leaves_room_for_the_request() {
         let mut validation = Validation::new(&[1; 32]);
         validation.on_received(SUBNET, way_to(1), FULL_PACKET);
-        while validation.admits_data(SUBNET, 1, 1) {}
+        while validation.spend_on_data(SUBNET, 1, 1) {}
 
         assert_eq!(validation.due_request(NOW, SUBNET), Some(1));
-        assert!(validation.admits_message(SUBNET, MAX_REQUEST_LEN));
+        assert!(validation.spend_on_message(SUBNET, MAX_REQUEST_LEN));
     }
 }

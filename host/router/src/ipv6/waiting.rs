@@ -20,7 +20,7 @@ const OVERHEAD: usize = 64;
 
 /// Queued packets by origin.
 #[derive(Debug, Default)]
-pub(super) struct UnidentifiedPackets {
+pub(super) struct WaitingPackets {
     by_origin: HashMap<Origin, Packets>,
     /// The origins with the times of their first packets, the oldest first.
     order: VecDeque<(Duration, Origin)>,
@@ -36,9 +36,9 @@ struct Packets {
     bytes: usize,
 }
 
-impl UnidentifiedPackets {
+impl WaitingPackets {
     /// Queues a packet if there is room. Returns the number of dropped packets: this one, and those that have expired.
-    pub(super) fn keep(&mut self, now: Duration, origin: Origin, packet: &[u8]) -> u64 {
+    pub(super) fn push(&mut self, now: Duration, origin: Origin, packet: &[u8]) -> u64 {
         let expired = self.expire(now);
 
         let bytes = packet.len() + OVERHEAD;
@@ -100,25 +100,25 @@ mod tests {
 
     #[test]
     fn packets_wait_in_order_and_not_for_long() {
-        let mut waiting = UnidentifiedPackets::default();
+        let mut waiting = WaitingPackets::default();
         let start = Duration::from_secs(1);
         for n in 0..3 {
-            assert_eq!(waiting.keep(start, place(1), &[n]), 0);
+            assert_eq!(waiting.push(start, place(1), &[n]), 0);
         }
         assert_eq!(waiting.take(&place(1)), [[0], [1], [2]]);
         // Later packets from there have their own timeout.
-        waiting.keep(start + TIMEOUT / 2, place(1), &[3]);
-        assert_eq!(waiting.keep(start + TIMEOUT, place(2), &[4]), 0);
-        assert_eq!(waiting.keep(start + 2 * TIMEOUT, place(3), &[5]), 2);
+        waiting.push(start + TIMEOUT / 2, place(1), &[3]);
+        assert_eq!(waiting.push(start + TIMEOUT, place(2), &[4]), 0);
+        assert_eq!(waiting.push(start + 2 * TIMEOUT, place(3), &[5]), 2);
         assert_eq!((waiting.take(&place(1)).len(), waiting.take(&place(3)).len(), waiting.bytes), (0, 1, 0));
     }
 
     #[test]
     fn the_queue_of_each_origin_is_limited() {
-        let mut waiting = UnidentifiedPackets::default();
+        let mut waiting = WaitingPackets::default();
         let packet = [0; 1000];
-        let kept = |waiting: &mut UnidentifiedPackets, places: u32| {
-            (0..100_000).filter(|n| waiting.keep(Duration::ZERO, place(n % places), &packet) == 0).count()
+        let kept = |waiting: &mut WaitingPackets, places: u32| {
+            (0..100_000).filter(|n| waiting.push(Duration::ZERO, place(n % places), &packet) == 0).count()
         };
         assert_eq!(kept(&mut waiting, 1), MAX_BYTES_PER_ORIGIN / 1064);
         assert_eq!(kept(&mut waiting, 1000) + MAX_BYTES_PER_ORIGIN / 1064, MAX_BYTES / 1064);

@@ -5,14 +5,14 @@
 //! may be sent. The packet's source may be forged, so requests that are longer than it have a rate limit.
 //!
 //! The *first hop* is the router's IPv6 state machine. A client's *origin* is its IPv4 address and port, or its
-//! metalink, and the client *moves* when that changes. `way` is the return path to an origin, and `subnet` is the
-//! number of a client's /64 in the router's prefix.
+//! metalink, and the client *moves* when that changes. A *cookie* in each request lets the answer prove that the
+//! client receives on that return path.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
-use super::identification::{self, Cookie, is_by_option};
-use super::prefix::upper_half;
+use super::identification::{self, Cookie, uses_option};
+use super::prefix::{SubnetNumber, upper_half};
 use super::{FirstHop, MAX_LONGER_ANSWERS};
 use crate::ReturnPath;
 
@@ -21,8 +21,8 @@ pub(super) const MAX_TEST_REQUESTS: u8 = 3;
 
 impl FirstHop {
     /// Requests the identity of the client at a packet's origin.
-    pub(super) fn identify(&mut self, now: Duration, way: ReturnPath, packet: &[u8]) -> Option<Vec<u8>> {
-        let request = identification::request(&[], self.cookie(now, &way))?;
+    pub(super) fn identify(&mut self, now: Duration, return_path: ReturnPath, packet: &[u8]) -> Option<Vec<u8>> {
+        let request = identification::request(&[], self.cookie(now, &return_path))?;
         self.unless_amplifying(now, packet, request)
     }
 
@@ -34,14 +34,14 @@ impl FirstHop {
     pub(super) fn identify_sender(
         &mut self,
         now: Duration,
-        way: ReturnPath,
+        return_path: ReturnPath,
         packet: &[u8],
         source: Ipv6Addr,
         attempt: u64,
     ) -> Option<Vec<u8>> {
         let upper = upper_half(source).to_be_bytes();
-        let cookie = self.cookie(now, &way);
-        let request = if is_by_option(attempt) {
+        let cookie = self.cookie(now, &return_path);
+        let request = if uses_option(attempt) {
             identification::request_by_option(upper, cookie)?
         } else {
             identification::request(&upper, cookie)?
@@ -50,8 +50,8 @@ impl FirstHop {
     }
 
     /// The cookie by which the answer validates the return path. Zeros if return paths are not validated.
-    fn cookie(&self, now: Duration, way: &ReturnPath) -> Cookie {
-        self.validation.as_ref().map(|validation| validation.cookie(now, way)).unwrap_or_default()
+    fn cookie(&self, now: Duration, return_path: &ReturnPath) -> Cookie {
+        self.validation.as_ref().map(|validation| validation.cookie(now, return_path)).unwrap_or_default()
     }
 
     /// The answer, unless it is longer than the packet and the limit of such answers is reached.
@@ -65,13 +65,18 @@ impl FirstHop {
 
     /// Requests the identity of a known client to find out whether it answers at all. One that does not could never
     /// prove a move, so another origin may take over its subnet after a shorter silence.
-    pub(super) fn test_identification(&mut self, now: Duration, subnet: u64, packet: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn test_whether_client_answers(
+        &mut self,
+        now: Duration,
+        subnet: SubnetNumber,
+        packet: &[u8],
+    ) -> Option<Vec<u8>> {
         let client = self.clients.get_mut(subnet)?;
         if client.has_answered || client.test_requests >= MAX_TEST_REQUESTS {
             return None;
         }
         client.test_requests += 1;
-        let way = client.way;
-        self.identify(now, way, packet)
+        let return_path = client.return_path;
+        self.identify(now, return_path, packet)
     }
 }

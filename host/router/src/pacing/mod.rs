@@ -35,18 +35,19 @@ const MAX_TOTAL_BACKLOG: usize = 64 << 20;
 /// Interval at which unused queues and rates are removed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The metalinks of one protocol at one gateway, and the address to which their packets are sent.
+/// A gateway with metalinks. It counts once for each protocol, because a request for rates names one protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) struct Route {
+pub(super) struct MetalinkGateway {
+    /// The address to which the packets for its metalinks are sent.
     pub address: SocketAddrV4,
-    pub gateway: GatewayId,
+    pub id: GatewayId,
     pub protocol: ProtocolId,
 }
 
 /// A metalink, as a router sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct Metalink {
-    route: Route,
+    gateway: MetalinkGateway,
     /// The number of the metalink at its gateway.
     mli: u32,
 }
@@ -54,13 +55,13 @@ pub(super) struct Metalink {
 impl Metalink {
     /// The metalink of a client whose packets go to the gateway at `address`; `None` if the client has a tunnel.
     pub(super) fn of(address: SocketAddrV4, protocol: ProtocolId, client: Origin) -> Option<Self> {
-        let Origin::Metalink { mli, gateway } = client else { return None };
+        let Origin::Metalink { mli, gateway: id } = client else { return None };
         // The origin of an encrypted session looks like a metalink. It gets here if the session has ended, and
         // `Sink::finish` then drops the packet.
         if session_at(&client).is_some() {
             return None;
         }
-        Some(Self { route: Route { address, gateway, protocol }, mli })
+        Some(Self { gateway: MetalinkGateway { address, id, protocol }, mli })
     }
 }
 
@@ -101,8 +102,9 @@ impl Pacing {
         // The copies of a multicast packet are one batch, whatever kind of client each is for.
         let mut others = Vec::new();
         for datagram in datagrams {
+            // The first packet to a metalink finds no rate, and causes the request for it.
             if let Some(metalink) = metalink_of(outgoing.gateway, *content, datagram)
-                && let Some(rate) = self.rates.use_rate(now, metalink)
+                && let Some(rate) = self.rates.note_packet_to(now, metalink)
             {
                 self.push(now, metalink, rate, to_queued_packet(metalink, rate, *content, datagram));
             } else {
@@ -150,7 +152,7 @@ impl Pacing {
             let dropped_before = queue.dropped();
 
             while let Some(packet) = queue.pop(now) {
-                append(&mut batches, metalink.route.address, packet);
+                append(&mut batches, metalink.gateway.address, packet);
             }
 
             self.backlog -= backlog_before - queue.backlog();
@@ -229,7 +231,7 @@ fn to_queued_packet(metalink: Metalink, rate: Rate, content: Content, datagram: 
     let lane = match content {
         Content::Messages => Lane::Own,
         Content::Data | Content::ToEncrypt { .. } => {
-            Lane::of_data(metalink.route.protocol, datagram, TUNNEL_HEADERS_LEN)
+            Lane::of_data(metalink.gateway.protocol, datagram, TUNNEL_HEADERS_LEN)
         }
     };
     let length = datagram.len().saturating_sub(TUNNEL_HEADERS_LEN) + growth;

@@ -4,8 +4,9 @@
 //! metalinks that have had packets since, so idle metalinks cost nothing. A rate stays valid while its gateway does not
 //! answer, because the switch keeps it, too.
 //!
-//! `Pacing` reports its packets here, and the daemon sends the requests. A *route* is a gateway with a protocol, a *round*
-//! is its periodic request, and an *MLI* is the number of a metalink at its gateway.
+//! `Pacing` reports its packets here, and the daemon sends the requests. A *metalink* is a virtual link with a
+//! reserved rate between a gateway and a client, and its *MLI* is its number at that gateway. A *round* is the periodic
+//! request to one gateway.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use dmux_wire::{Shim, ShimKind};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{Metalink, Route};
+use super::{Metalink, MetalinkGateway};
 use crate::core::control_datagram;
 
 /// Intervals between two rounds of requests. They grow without answers, because gateways of earlier releases never answer.
@@ -27,7 +28,7 @@ const LIFETIME: Duration = Duration::from_secs(120);
 /// Known metalinks: as many as a cluster can have. Packets to further ones are not queued.
 const MAX_METALINKS: usize = 1 << 17;
 /// Gateways, counted once for each protocol.
-const MAX_ROUTES: usize = 4096;
+const MAX_GATEWAYS: usize = 4096;
 /// The most that a meter is believed to add to a frame, bytes.
 const MAX_OVERHEAD: usize = 256;
 
@@ -40,10 +41,10 @@ pub(super) struct Rate {
     pub overhead: usize,
 }
 
-/// A request for the controller of a route's gateway.
+/// A request for the controller of a gateway.
 #[derive(Debug)]
 pub(crate) struct RateRequest {
-    pub route: Route,
+    pub gateway: MetalinkGateway,
     /// Shim and control message.
     pub payload: Vec<u8>,
 }
@@ -51,20 +52,20 @@ pub(crate) struct RateRequest {
 /// The rates at all gateways.
 #[derive(Debug)]
 pub(super) struct RateTable {
-    routes: HashMap<Route, RouteRates>,
-    /// Metalinks of all routes.
+    gateways: HashMap<MetalinkGateway, GatewayRates>,
+    /// Metalinks of all gateways.
     count: usize,
-    /// The earliest time at which a route has a request.
+    /// The earliest time at which a gateway has a request.
     due: Option<Duration>,
     random: StdRng,
 }
 
-/// The metalinks of one route, and the state of its requests.
+/// The metalinks of one gateway, and the state of its requests.
 #[derive(Debug, Default)]
-struct RouteRates {
+struct GatewayRates {
     /// All requests have the same nonce, so that an answer counts however late it is.
     nonce: u64,
-    metalinks: HashMap<u32, Known>,
+    metalinks: HashMap<u32, UsedMetalink>,
     /// MLIs that have had their first packet, and have not been asked about yet.
     new: Vec<u32>,
     /// MLIs that have had packets since the last round.
@@ -75,31 +76,31 @@ struct RouteRates {
 
 /// A metalink that has had packets.
 #[derive(Debug)]
-struct Known {
+struct UsedMetalink {
     /// `None` until the gateway has reported a rate.
     rate: Option<Rate>,
     used_at: Duration,
-    /// Whether the MLI is in [`RouteRates::busy`].
+    /// Whether the MLI is in [`GatewayRates::busy`].
     is_busy: bool,
 }
 
 impl RateTable {
     /// `seed` must be random, because the nonces of requests are derived from it.
     pub(super) fn new(seed: [u8; 32]) -> Self {
-        Self { routes: HashMap::new(), count: 0, due: None, random: StdRng::from_seed(seed) }
+        Self { gateways: HashMap::new(), count: 0, due: None, random: StdRng::from_seed(seed) }
     }
 
     /// Notes a packet to a metalink, and returns the rate if it is known.
-    pub(super) fn use_rate(&mut self, now: Duration, metalink: Metalink) -> Option<Rate> {
-        if let Some(route) = self.routes.get_mut(&metalink.route)
-            && let Some(known) = route.metalinks.get_mut(&metalink.mli)
+    pub(super) fn note_packet_to(&mut self, now: Duration, metalink: Metalink) -> Option<Rate> {
+        if let Some(gateway) = self.gateways.get_mut(&metalink.gateway)
+            && let Some(known) = gateway.metalinks.get_mut(&metalink.mli)
         {
             known.used_at = now;
             let rate = known.rate;
             if !known.is_busy {
                 known.is_busy = true;
-                route.busy.push(metalink.mli);
-                self.due = earliest(self.due, route.next_round());
+                gateway.busy.push(metalink.mli);
+                self.due = earliest(self.due, gateway.next_round());
             }
             return rate;
         }
@@ -110,26 +111,26 @@ impl RateTable {
 
     /// Adds a metalink if there is room, and makes its first request due.
     fn add(&mut self, now: Duration, metalink: Metalink) {
-        let has_route = self.routes.len() < MAX_ROUTES || self.routes.contains_key(&metalink.route);
-        if !has_route || self.count >= MAX_METALINKS {
+        let has_room_for_gateway = self.gateways.len() < MAX_GATEWAYS || self.gateways.contains_key(&metalink.gateway);
+        if !has_room_for_gateway || self.count >= MAX_METALINKS {
             return;
         }
 
-        let route = self.routes.entry(metalink.route).or_insert_with(|| RouteRates {
+        let gateway = self.gateways.entry(metalink.gateway).or_insert_with(|| GatewayRates {
             nonce: self.random.next_u64(),
             last_round: now,
-            ..RouteRates::default()
+            ..GatewayRates::default()
         });
-        route.metalinks.insert(metalink.mli, Known { rate: None, used_at: now, is_busy: false });
-        route.new.push(metalink.mli);
+        gateway.metalinks.insert(metalink.mli, UsedMetalink { rate: None, used_at: now, is_busy: false });
+        gateway.new.push(metalink.mli);
         self.count += 1;
         self.due = Some(now);
     }
 
     /// Keeps a known metalink from being forgotten.
     pub(super) fn keep(&mut self, now: Duration, metalink: Metalink) {
-        if let Some(route) = self.routes.get_mut(&metalink.route)
-            && let Some(known) = route.metalinks.get_mut(&metalink.mli)
+        if let Some(gateway) = self.gateways.get_mut(&metalink.gateway)
+            && let Some(known) = gateway.metalinks.get_mut(&metalink.mli)
         {
             known.used_at = now;
         }
@@ -148,9 +149,9 @@ impl RateTable {
 
         self.due = None;
         let mut requests = Vec::new();
-        for (route, rates) in &mut self.routes {
+        for (gateway, rates) in &mut self.gateways {
             let mlis = rates.take_wanted(now);
-            requests.extend(mlis.chunks(MAX_RATES).filter_map(|mlis| request(*route, rates.nonce, mlis)));
+            requests.extend(mlis.chunks(MAX_RATES).filter_map(|mlis| request(*gateway, rates.nonce, mlis)));
             if !rates.busy.is_empty() {
                 self.due = earliest(self.due, rates.next_round());
             }
@@ -160,34 +161,34 @@ impl RateTable {
 
     /// Handles the payload of a datagram. Returns whether it was the answer to a request.
     pub(super) fn handle_answer(&mut self, payload: &[u8]) -> bool {
-        if self.routes.is_empty() {
+        if self.gateways.is_empty() {
             return false;
         }
         let Ok((Shim { kind: ShimKind::Control, .. }, message)) = Shim::parse(payload) else { return false };
         let Ok((nonce, Kind::Rates(answer))) = control::decode(message) else { return false };
         // The nonce proves that the answer's sender has seen a request.
-        let Some(route) = self.routes.values_mut().find(|route| route.nonce == nonce) else { return false };
+        let Some(gateway) = self.gateways.values_mut().find(|gateway| gateway.nonce == nonce) else { return false };
 
-        route.learn(&answer);
-        if !route.busy.is_empty() {
-            self.due = earliest(self.due, route.next_round());
+        gateway.learn(&answer);
+        if !gateway.busy.is_empty() {
+            self.due = earliest(self.due, gateway.next_round());
         }
         true
     }
 
     /// Removes the metalinks that have had no packets for [`LIFETIME`].
     pub(super) fn forget_unused(&mut self, now: Duration) {
-        for route in self.routes.values_mut() {
-            route.metalinks.retain(|_, known| now < known.used_at + LIFETIME);
+        for gateway in self.gateways.values_mut() {
+            gateway.metalinks.retain(|_, known| now < known.used_at + LIFETIME);
         }
-        self.routes.retain(|_, route| !route.metalinks.is_empty());
-        self.count = self.routes.values().map(|route| route.metalinks.len()).sum();
+        self.gateways.retain(|_, gateway| !gateway.metalinks.is_empty());
+        self.count = self.gateways.values().map(|gateway| gateway.metalinks.len()).sum();
     }
 }
 
-impl RouteRates {
+impl GatewayRates {
     fn next_round(&self) -> Duration {
-        // The answer to the last round may still be on its way.
+        // The last round does not count as unanswered, because its answer may still be on its way.
         self.last_round + ROUNDS.nth(self.unanswered_rounds.saturating_sub(1))
     }
 
@@ -220,15 +221,15 @@ impl RouteRates {
 }
 
 /// The request for the rates of some metalinks. Its padding keeps the answer from being longer than the request.
-fn request(route: Route, nonce: u64, mlis: &[u32]) -> Option<RateRequest> {
+fn request(gateway: MetalinkGateway, nonce: u64, mlis: &[u32]) -> Option<RateRequest> {
     let request = GetRates {
-        protocol: route.protocol.0.into(),
-        gateway: route.gateway.0.into(),
+        protocol: gateway.protocol.0.into(),
+        gateway: gateway.id.0.into(),
         mlis: mlis.to_vec(),
         padding: vec![0; mlis.len() * RATE_PADDING],
     };
     let payload = control_datagram(nonce, Kind::GetRates(request))?;
-    Some(RateRequest { route, payload })
+    Some(RateRequest { gateway, payload })
 }
 
 fn earliest(due: Option<Duration>, other: Duration) -> Option<Duration> {

@@ -1,4 +1,5 @@
-//! Whether a program listens at the address of a [`SocketSink`](super::SocketSink).
+//! Whether the router's *program*, the process that implements its protocol, listens at the UDP address to which a
+//! [`SocketSink`](super::SocketSink) sends.
 //!
 //! Only a refused datagram (ICMP "port unreachable") shows that the program is missing. The kernel's table of sockets
 //! shows when to send a probe for that, and when the program is back. So a program in the table gets no probes.

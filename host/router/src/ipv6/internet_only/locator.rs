@@ -57,7 +57,7 @@ impl Locator {
         })
     }
 
-    /// Makes the next packet look for changes, so that a new network is closed from its first packet.
+    /// Makes the next packet look for changes, so that no packet reaches a local network that has just been added.
     pub(super) fn end_batch(&mut self) {
         self.is_current = false;
     }

@@ -23,6 +23,7 @@ use dmux_wire::{Ipv6, Udp};
 
 use self::locator::{Flow, Locator};
 use self::policy::{Policy, Port};
+use super::prefix::SubnetNumber;
 use super::{Dropped, RouterPrefix};
 use crate::denials::{Denial, Denials};
 
@@ -45,15 +46,15 @@ pub(super) struct InternetOnly {
     policy: Policy,
     locator: Locator,
     /// The rate limit of ICMPv6 errors, by the client's subnet.
-    errors: SourceLimiter<Option<u64>>,
+    errors: SourceLimiter<Option<SubnetNumber>>,
     denials: Denials,
 }
 
 impl InternetOnly {
     /// `device` is the index of the router's device. Must be called within a tokio runtime.
-    pub(super) fn open(device: u32, clients: RouterPrefix, allowed: &[Ipv6Prefix]) -> io::Result<Self> {
+    pub(super) fn open(device: u32, router_prefix: RouterPrefix, allowed: &[Ipv6Prefix]) -> io::Result<Self> {
         Ok(Self {
-            policy: Policy { clients, allowed: allowed.to_vec(), gateways: Vec::new(), is_on_gateway: false },
+            policy: Policy { router_prefix, allowed: allowed.to_vec(), gateways: Vec::new(), is_on_gateway: false },
             locator: Locator::open(device)?,
             errors: SourceLimiter::new(MAX_ERRORS_PER_CLIENT, MAX_ERRORS),
             denials: Denials::new(),
@@ -74,7 +75,7 @@ impl InternetOnly {
         let Err(denial) = self.policy.check(flow.to, port, || self.locator.locate(flow)) else { return Decision::Pass };
 
         // Users ping their router to test the tunnel.
-        let own = self.policy.clients.own();
+        let own = self.policy.router_prefix.own();
         if header.next_header == ICMPV6
             && let Some(reply) = echo_answer(packet, Some(own))
         {
@@ -83,7 +84,7 @@ impl InternetOnly {
         *self.denials.entry(denial).or_default() += 1;
 
         // With an error, an application tries its next address at once.
-        let client = self.policy.clients.subnet(flow.from);
+        let client = self.policy.router_prefix.subnet(flow.from);
         if !icmpv6_error::may_answer(&header, payload) || !self.errors.admit(now, client, 1) {
             return Decision::Drop;
         }

@@ -13,7 +13,7 @@ use std::net::Ipv6Addr;
 use dmux_wire::internal::{GatewayHost, Ipv6Prefix};
 
 use crate::denials::Denial;
-use crate::ipv6::RouterPrefix;
+use crate::ipv6::prefix::{ROUTER_SUBNET, RouterPrefix};
 
 /// The addresses of the internet (RFC 4291 §2.4). Outside are also IPv4-mapped addresses and those of NAT64, which could
 /// lead to private IPv4 networks.
@@ -44,7 +44,7 @@ pub(super) enum Location {
 #[derive(Debug)]
 pub(super) struct Policy {
     /// The router's prefix, from which its clients have their addresses.
-    pub clients: RouterPrefix,
+    pub router_prefix: RouterPrefix,
     /// The values of `--allow-prefix`.
     pub allowed: Vec<Ipv6Prefix>,
     /// The machines of the network's gateways. Their firewalls may trust this machine's address, which clients can share.
@@ -73,9 +73,8 @@ impl Policy {
             return Ok(());
         }
 
-        match self.clients.subnet(to) {
-            // The first subnet is the router's.
-            Some(0) => return Err(Denial::OwnMachine),
+        match self.router_prefix.subnet(to) {
+            Some(ROUTER_SUBNET) => return Err(Denial::OwnMachine),
             Some(_) => return Err(Denial::OtherClient),
             None => {}
         }
@@ -87,11 +86,11 @@ impl Policy {
             return Err(Denial::SpecialAddress);
         }
 
-        let is_group = port.is_some_and(|port| self.is_public_group(to, port));
+        let is_group = port.is_some_and(|port| self.is_port_of_group(to, port));
         match locate() {
             Location::Remote if is_group => Ok(()),
             Location::OwnMachine | Location::LocalNetwork if is_group && self.is_on_gateway => Ok(()),
-            Location::Remote if self.is_of_gateway(to) => Err(Denial::Gateway),
+            Location::Remote if self.is_in_gateway_subnet(to) => Err(Denial::Gateway),
             Location::Remote => Ok(()),
             Location::OwnMachine => Err(Denial::OwnMachine),
             Location::LocalNetwork => Err(Denial::LocalNetwork),
@@ -99,8 +98,9 @@ impl Policy {
         }
     }
 
-    /// Whether a gateway's agent has this port, so that it leads to a group and not to an application of the gateway.
-    fn is_public_group(&self, to: Ipv6Addr, port: Port) -> bool {
+    /// Whether this port leads to a group, and not to an application of the gateway. All gateways that report the
+    /// address as theirs must report the port.
+    fn is_port_of_group(&self, to: Ipv6Addr, port: Port) -> bool {
         // One gateway cannot open the ports of another by claiming its address.
         let mut claims = self.gateways.iter().filter(|gateway| gateway.public_address == Some(to)).peekable();
         let has_port =
@@ -108,7 +108,7 @@ impl Policy {
         claims.peek().is_some() && claims.all(has_port)
     }
 
-    fn is_of_gateway(&self, to: Ipv6Addr) -> bool {
+    fn is_in_gateway_subnet(&self, to: Ipv6Addr) -> bool {
         self.gateways.iter().flat_map(|gateway| &gateway.subnets).any(|subnet| subnet.contains(to))
     }
 }
@@ -129,7 +129,7 @@ mod tests {
             open_ports: vec![PortRange { protocol: TCP, first: 80, last: 81 }],
         };
         Policy {
-            clients: "2001:db8:7::/48".parse().unwrap(),
+            router_prefix: "2001:db8:7::/48".parse().unwrap(),
             allowed: Vec::new(),
             gateways: vec![paris],
             is_on_gateway,

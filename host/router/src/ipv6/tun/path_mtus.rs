@@ -11,6 +11,8 @@ use std::time::Duration;
 use dmux_host_base::path_mtu::MIN_PROBE;
 use dmux_mechanisms::RateLimiter;
 
+use crate::ipv6::prefix::SubnetNumber;
+
 /// Lifetime of a path MTU (RFC 8201 §4). Clients repeat their reports every minute.
 const LIFETIME: Duration = Duration::from_secs(600);
 /// Maximum number of errors per second (RFC 4443 §2.4 f). Each sender needs one in ten minutes.
@@ -20,7 +22,7 @@ const MAX_ERRORS: u32 = 1000;
 #[derive(Debug, Default)]
 pub(super) struct PathMtus {
     /// By the client's subnet.
-    clients: Reported<u64>,
+    clients: Reported<SubnetNumber>,
     /// From this router to each gateway.
     gateways: Reported<SocketAddrV4>,
     errors: RateLimiter,
@@ -28,7 +30,7 @@ pub(super) struct PathMtus {
 
 impl PathMtus {
     /// Records a client's report.
-    pub(super) fn set_for_client(&mut self, now: Duration, subnet: u64, mtu: u16) {
+    pub(super) fn set_for_client(&mut self, now: Duration, subnet: SubnetNumber, mtu: u16) {
         self.clients.insert(now, subnet, mtu);
     }
 
@@ -38,7 +40,7 @@ impl PathMtus {
     }
 
     /// The MTU of the path to a client over a gateway; at least [`MIN_PROBE`], which bounds the number of fragments.
-    pub(super) fn to(&self, now: Duration, subnet: Option<u64>, gateway: SocketAddrV4) -> u16 {
+    pub(super) fn to_client(&self, now: Duration, subnet: Option<SubnetNumber>, gateway: SocketAddrV4) -> u16 {
         let client = subnet.map_or(u16::MAX, |subnet| self.clients.get(now, &subnet));
         client.min(self.gateways.get(now, &gateway)).max(MIN_PROBE)
     }
@@ -109,11 +111,12 @@ mod tests {
         paths.set_for_client(NOW, 7, 1420);
         assert!(paths.set_for_gateway(NOW, near, 1400));
         assert!(!paths.set_for_gateway(NOW + LIFETIME / 2, near, 1400));
-        let mtus =
-            |paths: &PathMtus, now| [(Some(7), far), (Some(8), far), (None, near)].map(|(c, g)| paths.to(now, c, g));
+        let mtus = |paths: &PathMtus, now| {
+            [(Some(7), far), (Some(8), far), (None, near)].map(|(c, g)| paths.to_client(now, c, g))
+        };
         assert_eq!(mtus(&paths, NOW), [1420, u16::MAX, 1400]);
         assert_eq!(mtus(&paths, NOW + LIFETIME), [u16::MAX, u16::MAX, 1400]);
-        assert_eq!(paths.to(NOW, Some(7), near), 1400);
+        assert_eq!(paths.to_client(NOW, Some(7), near), 1400);
         // The client moves to a line that takes more, or very little.
         paths.set_for_client(NOW, 7, 1456);
         assert_eq!(mtus(&paths, NOW)[0], 1456);
