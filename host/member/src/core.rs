@@ -13,6 +13,10 @@
 //! Each request has a random *nonce*, which its answer repeats, and a rising *sequence* number against replays. An
 //! *idle lease* is a long one, which needs few renewals. The gateway can shorten it at any time, by answering the last
 //! request a second time with a usual lease.
+//!
+//! The *chain* is the server's certificates. With *direct server return*, the server answers clients from the group's
+//! address, and joins from there too. While such joins get no answer, it sends *standby* requests from its own address,
+//! which keep an existing membership as it is (`direct_return.rs`).
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::time::Duration;
@@ -52,7 +56,7 @@ pub enum Answer {
     Refused {
         /// Reason, as a sentence.
         why: String,
-        /// The cause is temporary: retry.
+        /// Whether the refusal will pass by itself: its cause is temporary, so the server should retry.
         passes: bool,
     },
 }
@@ -78,7 +82,7 @@ pub struct MemberCore {
     /// The requests that may still be answered, with the wall clock's time.
     attempts: Attempts<RequestKind>,
     /// The request that was answered last.
-    pub(crate) answered: Option<Attempt<RequestKind>>,
+    pub(crate) last_answered: Option<Attempt<RequestKind>>,
     /// The repetitions of that request. The gateway remembers the last one that has reached it.
     repetitions: Attempts<RequestKind>,
     /// Whether the last request ends the membership.
@@ -90,9 +94,9 @@ pub struct MemberCore {
     /// Empty until the first challenge.
     cookie: Vec<u8>,
     /// Whether the lease is an idle one, and no request was sent since.
-    pub(crate) is_idle: bool,
+    pub(crate) has_idle_lease: bool,
     /// Whether the gateway has the certificates, so that requests leave them out.
-    is_chain_known: bool,
+    gateway_has_chain: bool,
     /// Unicast address of the gateway that has answered last, if it names one.
     gateway: Option<Ipv4Addr>,
     /// The group's IPv6 address.
@@ -108,7 +112,7 @@ pub struct MemberCore {
     /// Whether this is the membership at a former gateway.
     has_moved: bool,
     /// If the server asks for idle leases, the number of other gateways at which it joins.
-    pub(crate) idle_beside: Option<u32>,
+    pub(crate) other_gateways_if_idle: Option<u32>,
 }
 
 impl MemberCore {
@@ -118,11 +122,11 @@ impl MemberCore {
             config,
             credentials,
             attempts: Attempts::default(),
-            answered: None,
+            last_answered: None,
             repetitions: Attempts::default(),
-            is_idle: false,
-            idle_beside: None,
-            is_chain_known: false,
+            has_idle_lease: false,
+            other_gateways_if_idle: None,
+            gateway_has_chain: false,
             sequence: 0,
             cookie: Vec::new(),
             draining: false,
@@ -174,8 +178,8 @@ impl MemberCore {
     /// Uses renewed credentials from the next request on.
     pub fn renew(&mut self, credentials: Credentials) {
         self.credentials = credentials;
-        self.is_chain_known = false;
-        // Their answers would say that the gateway has the new chain.
+        self.gateway_has_chain = false;
+        // An answer to an earlier request must not pass for a sign that the gateway has the new chain.
         self.attempts.clear();
     }
 
@@ -227,7 +231,7 @@ impl MemberCore {
         }
         self.is_leaving = leaves;
         self.attempts.add(unix, nonce, kind);
-        self.is_idle = false;
+        self.has_idle_lease = false;
 
         // The sequence number follows the clock, so that it also rises across restarts.
         let micros = u64::try_from(unix.as_micros()).unwrap_or(u64::MAX);
@@ -263,7 +267,7 @@ impl MemberCore {
         body.standby = standby;
         body.moved = self.has_moved;
         body.at_several_gateways = self.is_at_several_gateways;
-        body.idle_beside = self.idle_beside;
+        body.idle_beside = self.other_gateways_if_idle;
         body.close_on_failure = self.close_on_failure;
         body.check.clone_from(&self.check);
         body.encode()
@@ -276,7 +280,7 @@ impl MemberCore {
         }
 
         let signature = self.credentials.key.sign(&Domain::Join.signed_bytes(&body)).to_bytes().to_vec();
-        let chain = if self.is_chain_known { Vec::new() } else { self.credentials.chain.clone() };
+        let chain = if self.gateway_has_chain { Vec::new() } else { self.credentials.chain.clone() };
         Join { body, chain, signature }
     }
 
@@ -287,9 +291,9 @@ impl MemberCore {
         let (nonce, kind) = control::decode(message).ok()?;
 
         let is_usual_lease = matches!(kind, Kind::Joined(Joined { is_idle: false, .. }));
-        let shortens_lease = self.is_idle && is_usual_lease && self.is_of_answered_request(nonce);
+        let shortens_lease = self.has_idle_lease && is_usual_lease && self.is_of_answered_request(nonce);
         if !shortens_lease {
-            self.answered = Some(self.attempts.take(nonce)?);
+            self.last_answered = Some(self.attempts.take(nonce)?);
             // The later requests have the cookie that this answer may replace, so their answers do not count.
             self.repetitions = std::mem::take(&mut self.attempts);
         }
@@ -297,7 +301,7 @@ impl MemberCore {
         match kind {
             Kind::Challenge(challenge) => {
                 self.cookie = challenge.cookie;
-                self.is_chain_known = false;
+                self.gateway_has_chain = false;
                 Some(Answer::Again)
             }
             Kind::Joined(joined) => {
@@ -310,11 +314,11 @@ impl MemberCore {
     }
 
     fn is_of_answered_request(&self, nonce: u64) -> bool {
-        self.answered.is_some_and(|request| request.nonce == nonce) || self.repetitions.contains(nonce)
+        self.last_answered.is_some_and(|request| request.nonce == nonce) || self.repetitions.contains(nonce)
     }
 
     fn on_refused(&mut self, refused: &Refused) -> Answer {
-        self.is_chain_known = false;
+        self.gateway_has_chain = false;
 
         // The gateway has seen a higher sequence number, because this host's clock was set back. Continuing at its
         // number is safe, because a request can only be replayed while its cookie is valid.
@@ -341,11 +345,11 @@ impl MemberCore {
             address => Some(address.into()),
         };
         self.failed_checks = FailedChecks::from_fields(joined.failed_checks_from, joined.checks_refused);
-        self.is_idle = joined.is_idle;
+        self.has_idle_lease = joined.is_idle;
 
         // Gateways of earlier releases send no cookie here, and need the chain in each request.
-        self.is_chain_known = joined.cookie_high != 0 || joined.cookie_low != 0;
-        if self.is_chain_known {
+        self.gateway_has_chain = joined.cookie_high != 0 || joined.cookie_low != 0;
+        if self.gateway_has_chain {
             self.cookie = [joined.cookie_high.to_be_bytes(), joined.cookie_low.to_be_bytes()].concat();
         }
     }

@@ -4,11 +4,14 @@
 //! The test is the request to join itself, which is sent from the group's address. If those get no answer while
 //! requests from the server's own address do, the server falls back to SNAT: the gateway translates the addresses.
 //!
+//! A *standby* request is such a request from the server's own address. It shows that the gateway is alive, without
+//! changing an existing membership to SNAT. The states are the kinds of the next request:
+//!
 //! ```text
 //!            unanswered                 answered several times,
 //!   Direct ─────────────▶ Standby ───── and Direct never in between ─────▶ Translated
 //!     ▲ ▲                    │                                                 │
-//!     │ └────────────────────┘                                                 │
+//!     │ └─ answered or not ──┘                                                 │
 //!     └──────────────────────────────── now and then ──────────────────────────┘
 //! ```
 //!
@@ -21,13 +24,13 @@ use crate::core::{Answer, MemberCore, RequestKind};
 
 /// Unanswered direct requests before the first standby request. Gateways of earlier releases take that for a change to
 /// SNAT, so it is not sent at once.
-const MISSES: u32 = 4;
+const MAX_TIMEOUTS: u32 = 4;
 /// The same while no direct request has ever been answered.
-const MISSES_AT_START: u32 = 2;
+const MAX_TIMEOUTS_AT_START: u32 = 2;
 /// Answered standby requests without an answered direct one, after which the network counts as dropping.
-const ROUNDS: u32 = 10;
+const MAX_STANDBY_ANSWERS: u32 = 10;
 /// The same while no direct request has ever been answered.
-const ROUNDS_AT_START: u32 = 4;
+const MAX_STANDBY_ANSWERS_AT_START: u32 = 4;
 /// Renewals with SNAT between two direct requests: half a minute.
 const RENEWALS_BETWEEN_TRIES: u32 = 40;
 
@@ -49,20 +52,23 @@ enum Request {
 pub struct DirectReturn {
     next: Request,
     /// Whether a direct request has ever been answered.
-    has_passed: bool,
+    has_ever_worked: bool,
     /// Whether the network counts as dropping direct requests.
     is_dropped: bool,
     /// Consecutive unanswered direct requests.
-    misses: u32,
+    timeouts: u32,
     /// Answered standby requests among them.
-    rounds: u32,
+    standby_answers: u32,
     /// Renewals with SNAT since the last direct request.
     renewals: u32,
 }
 
 impl DirectReturn {
     /// The most requests until one has a result, if the gateway answers all that reach it and challenges each.
-    pub const MAX_REQUESTS: u32 = MISSES + 3 * ROUNDS + 2;
+    ///
+    /// Each answered standby request takes three: a direct one, a challenged one and its repetition. The last two are
+    /// the join with SNAT.
+    pub const MAX_REQUESTS: u32 = MAX_TIMEOUTS + 3 * MAX_STANDBY_ANSWERS + 2;
 
     /// Whether the next request has to be sent from the group's address.
     pub fn is_from_group(&self) -> bool {
@@ -86,7 +92,7 @@ impl DirectReturn {
     /// Notes which request an answer belongs to, before [`on_answer`](Self::on_answer). On a slow link it is not
     /// the last one.
     pub fn note_answered(&mut self, core: &MemberCore) {
-        match core.answered.map(|request| request.what) {
+        match core.last_answered.map(|request| request.what) {
             Some(RequestKind::Direct) => self.next = Request::Direct,
             Some(RequestKind::Standby) => self.next = Request::Standby,
             Some(RequestKind::Join) => self.next = Request::Translated,
@@ -94,7 +100,7 @@ impl DirectReturn {
         }
     }
 
-    /// Whether a timeout of the next request would start the search again.
+    /// Whether the next request is a standby request. Its timeout would start the test again.
     pub fn is_standby(&self) -> bool {
         self.next == Request::Standby
     }
@@ -102,17 +108,17 @@ impl DirectReturn {
     /// Handles the answer to that request, `None` after a timeout. Returns what it means for the membership.
     pub fn on_answer(&mut self, answer: Option<Answer>) -> Option<Answer> {
         match (self.next, &answer) {
-            (Request::Direct, Some(_)) => *self = Self { has_passed: true, ..Self::default() },
+            (Request::Direct, Some(_)) => *self = Self { has_ever_worked: true, ..Self::default() },
             (Request::Direct, None) => self.on_direct_timeout(),
 
             // The gateway is alive, so another direct request follows at once.
             (Request::Standby, Some(Answer::Joined(_))) => {
-                self.rounds += 1;
+                self.standby_answers += 1;
                 self.next = Request::Direct;
                 return Some(Answer::Again);
             }
             // The gateway is away, so the missing answers have proved nothing.
-            (Request::Standby, None) => *self = Self { has_passed: self.has_passed, ..Self::default() },
+            (Request::Standby, None) => *self = Self { has_ever_worked: self.has_ever_worked, ..Self::default() },
 
             (Request::Translated, Some(Answer::Joined(_))) => {
                 self.renewals = (self.renewals + 1) % RENEWALS_BETWEEN_TRIES;
@@ -126,17 +132,17 @@ impl DirectReturn {
     }
 
     fn on_direct_timeout(&mut self) {
-        let max_misses = if self.has_passed { MISSES } else { MISSES_AT_START };
-        let max_rounds = if self.has_passed { ROUNDS } else { ROUNDS_AT_START };
+        let max_timeouts = if self.has_ever_worked { MAX_TIMEOUTS } else { MAX_TIMEOUTS_AT_START };
+        let max_standby_answers = if self.has_ever_worked { MAX_STANDBY_ANSWERS } else { MAX_STANDBY_ANSWERS_AT_START };
 
-        self.misses = self.misses.saturating_add(1);
-        if self.rounds >= max_rounds {
+        self.timeouts = self.timeouts.saturating_add(1);
+        if self.standby_answers >= max_standby_answers {
             self.is_dropped = true;
         }
 
         if self.is_dropped {
             self.next = Request::Translated;
-        } else if self.misses >= max_misses {
+        } else if self.timeouts >= max_timeouts {
             self.next = Request::Standby;
         }
     }
@@ -162,7 +168,7 @@ mod tests {
     fn no_outage_of_the_gateway_causes_snat() {
         for lost in 0..50 {
             let mut path = DirectReturn::default();
-            for _ in 0..2 * ROUNDS {
+            for _ in 0..2 * MAX_STANDBY_ANSWERS {
                 (0..lost).for_each(|_| assert_eq!(path.on_answer(None), None));
                 assert_eq!(join(&mut path, &ALL), Some(Request::Direct), "after {lost} lost requests");
             }

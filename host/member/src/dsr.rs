@@ -80,7 +80,9 @@ impl DsrInterface {
         let mut has_warned = false;
         loop {
             let length = self.tunnels.async_io(Interest::READABLE, |mut socket| socket.read(&mut buffer)).await?;
-            let Some(inner) = inner(&buffer[..length], self.group, self.last_port, self.transport) else { continue };
+            let Some(inner) = packet_for_group(&buffer[..length], self.group, self.last_port, self.transport) else {
+                continue;
+            };
             let start = length - inner.len();
             let packet = &mut buffer[start..length];
 
@@ -116,8 +118,8 @@ fn tunnel_socket(protocol: i32, member: Ipv4Addr) -> io::Result<AsyncFd<Socket>>
     unsafe { AsyncFd::register(socket) }.map_err(|e| io::Error::other(e.to_string()))
 }
 
-/// The packet in a tunnel, if it is for the group, or an ICMP error for the group's address.
-fn inner(tunnel: &[u8], group: SocketAddrV4, last_port: u16, transport: u8) -> Option<&[u8]> {
+/// The packet in a tunnel, if it is for the group's ports, or is ICMP for the group's address.
+fn packet_for_group(tunnel: &[u8], group: SocketAddrV4, last_port: u16, transport: u8) -> Option<&[u8]> {
     let inner = Packet::parse_ip(tunnel).ok()?.payload;
     let packet = Packet::parse_ip(inner).ok()?;
     if packet.flow.destination.ip() != *group.ip() {
@@ -148,9 +150,9 @@ mod tests {
         let (address, member) = ([198, 51, 100, 20], [10, 0, 0, 1]);
         let tunnelled = |inner: &[u8]| packet(4, member, inner);
         let question = packet(6, address, &[0x13, 0x89, 0, 80, 1]);
-        assert_eq!(inner(&tunnelled(&question), group, group.port(), transport), Some(&question[..]));
+        assert_eq!(packet_for_group(&tunnelled(&question), group, group.port(), transport), Some(&question[..]));
         let error = packet(1, address, &[3, 4]);
-        assert_eq!(inner(&tunnelled(&error), group, group.port(), transport), Some(&error[..]));
+        assert_eq!(packet_for_group(&tunnelled(&error), group, group.port(), transport), Some(&error[..]));
         for (what, other) in [
             ("another port", packet(6, address, &[0x13, 0x89, 0, 81])),
             ("another transport", packet(17, address, &[0x13, 0x89, 0, 80])),
@@ -159,9 +161,9 @@ mod tests {
             ("no IPv4", vec![0x60; 60]),
             ("nothing", Vec::new()),
         ] {
-            assert_eq!(inner(&tunnelled(&other), group, group.port(), transport), None, "{what}");
+            assert_eq!(packet_for_group(&tunnelled(&other), group, group.port(), transport), None, "{what}");
         }
-        assert_eq!(inner(&[], group, group.port(), transport), None);
+        assert_eq!(packet_for_group(&[], group, group.port(), transport), None);
     }
 
     #[test]
@@ -171,7 +173,7 @@ mod tests {
         let passes = |to: Ipv4Addr, protocol: u8| {
             let header = dmux_wire::Ipv4 { fragment_offset: 185, ..dmux_wire::Ipv4::new(member, to, protocol) };
             let tunnel = packet(IPV4_IN_IPV4, member.octets(), &header.packet(&[7; 8]).unwrap());
-            inner(&tunnel, group, group.port(), dmux_wire::ipv4::TCP).is_some()
+            packet_for_group(&tunnel, group, group.port(), dmux_wire::ipv4::TCP).is_some()
         };
 
         assert!(passes(*group.ip(), dmux_wire::ipv4::TCP));

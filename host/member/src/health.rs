@@ -7,6 +7,8 @@
 //!                                    │  └──────▶ Gone ◀── its flows cannot continue
 //!                                    └── `rise` successes in a row, from Draining or Gone
 //! ```
+//!
+//! A *draining* server keeps its flows and gets no new ones. One that is *gone* has left its anycast group.
 
 use std::time::Duration;
 

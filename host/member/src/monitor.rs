@@ -39,19 +39,19 @@ struct Reason {
 }
 
 impl Reason {
-    /// Counts a failed check. Returns whether its reason now replaces the reported one, which takes `persists` failures
+    /// Counts a failed check. Returns whether its reason now replaces the reported one, which takes `needed` failures
     /// in a row with that reason. Successful checks between them do not end the row.
-    fn is_new(&mut self, why: &str, persists: u32) -> bool {
+    fn count_failure(&mut self, why: &str, needed: u32) -> bool {
         if self.next != why {
             self.next = why.to_owned();
             self.count = 0;
         }
         self.count = self.count.saturating_add(1);
-        let is_new = self.reported != why && self.count >= persists;
-        if is_new {
+        let replaces = self.reported != why && self.count >= needed;
+        if replaces {
             why.clone_into(&mut self.reported);
         }
-        is_new
+        replaces
     }
 }
 
@@ -62,14 +62,14 @@ pub async fn monitor_health(probe: Probe, policy: HealthPolicy, reports: watch::
     let mut reason = Reason::default();
     let mut stall = Stall::default();
     loop {
-        // The random number varies the interval.
-        let next = Instant::now() + health.next_check(rand::random());
+        let jittered_interval = health.next_check(rand::random());
+        let next = Instant::now() + jittered_interval;
         let mut result = tokio::select! {
             result = probe.run() => result,
             () = reports.closed() => return,
         };
         // The kernel completes a handshake even for a server that hangs, so its queue of connections is checked too.
-        if result.is_ok() && stall.on_reading(began.elapsed(), probe.unaccepted().await) {
+        if result.is_ok() && stall.detect(began.elapsed(), probe.unaccepted().await) {
             let why = format!("its program has accepted none of its waiting clients for {STALLED_AFTER:?}");
             result = Err(Failure::unhealthy(why));
         }
@@ -83,8 +83,12 @@ pub async fn monitor_health(probe: Probe, policy: HealthPolicy, reports: watch::
         if let Some(condition) = change {
             reason = Reason { reported: why.clone(), ..Reason::default() };
             reports.send_replace(HealthReport { condition, why });
-        } else if is_still_failing && reason.is_new(&why, policy.fall) {
-            reports.send_modify(|report| report.why = why);
+        } else if is_still_failing {
+            // A new reason has to last for as many checks as make a healthy server fail.
+            let is_reason_replaced = reason.count_failure(&why, policy.fall);
+            if is_reason_replaced {
+                reports.send_modify(|report| report.why = why);
+            }
         }
 
         tokio::select! {
@@ -133,7 +137,7 @@ mod tests {
     fn a_new_reason_is_reported_when_it_persists() {
         let mut reason = Reason { reported: "refused".into(), ..Reason::default() };
         let failures = ["refused", "404", "refused", "404", "404", "404", "404", "refused", "refused", "refused"];
-        let reported = failures.map(|why| reason.is_new(why, 3));
+        let reported = failures.map(|why| reason.count_failure(why, 3));
         assert_eq!(reported, [false, false, false, false, false, true, false, false, false, true]);
     }
 }

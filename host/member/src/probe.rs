@@ -170,7 +170,7 @@ impl Probe {
     /// Checks that something listens on a UDP port, without a question that the server would answer.
     async fn check_udp_port(&self, to: SocketAddrV4) -> Result<(), Failure> {
         // Even an empty datagram upsets some servers, such as socat. A server on this host needs none.
-        if udp_listeners::has(to) {
+        if udp_listeners::has_listener(to) {
             return Ok(());
         }
 

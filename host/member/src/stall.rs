@@ -23,7 +23,7 @@ pub(super) struct Stall {
 
 impl Stall {
     /// Takes the connections that wait now. Returns whether the program is stalled.
-    pub fn on_reading(&mut self, now: Duration, waiting: BTreeSet<SocketCookie>) -> bool {
+    pub fn detect(&mut self, now: Duration, waiting: BTreeSet<SocketCookie>) -> bool {
         let has_made_progress = self.waiting.is_empty() || !self.waiting.is_subset(&waiting);
         if has_made_progress {
             self.waiting = waiting;
@@ -46,7 +46,7 @@ mod tests {
         let mut stall = Stall::default();
         let mut verdicts = Vec::new();
         for second in 0..SECONDS {
-            verdicts.push(stall.on_reading(Duration::from_secs(second), waiting(second).map(SocketCookie).collect()));
+            verdicts.push(stall.detect(Duration::from_secs(second), waiting(second).map(SocketCookie).collect()));
         }
         verdicts
     }

@@ -2,6 +2,13 @@
 //!
 //! `Memberships` runs each as a task. In each round the task acts on the server's current health, reports its status,
 //! and waits for the next renewal, a change of health, or the daemon's stop.
+//!
+//! | the server's condition | the membership |
+//! | --- | --- |
+//! | unchecked, waiting: no check has succeeded yet | does not join |
+//! | healthy | joins, and renews its lease |
+//! | draining: its checks fail | renews, and asks for no new flows |
+//! | gone: its flows cannot continue | leaves |
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -69,8 +76,8 @@ impl<G: Gateway> Membership<G> {
     ) -> Result<(), JoinError> {
         loop {
             let update = self.update(health.report()).await;
-            // The log is empty until the first status is reported.
-            let is_refusal_fatal = log.is_empty() && self.first_refusal == FirstRefusal::Fails;
+            let is_first_status = !log.has_reported();
+            let is_refusal_fatal = is_first_status && self.first_refusal == FirstRefusal::Fails;
             match update.status {
                 Some(Status::Refused(why)) if is_refusal_fatal => return Err(JoinError::Refused(why)),
                 Some(status) => self.report(&mut log, status),
@@ -101,7 +108,7 @@ impl<G: Gateway> Membership<G> {
         self.status.send_modify(|own| own.status = Some(status.clone()));
 
         let is_member = status == Status::Member;
-        let Some(line) = log.line(status) else { return };
+        let Some(line) = log.record(status) else { return };
         self.server.notify(if is_member { Notice::Joined(line) } else { Notice::Warning(line) });
     }
 
@@ -150,6 +157,7 @@ impl<G: Gateway> Membership<G> {
         };
         self.lease_end = Some(Instant::now() + lease.duration);
 
+        // The status has one reason: that of the server's own checks, of its IPv6 port, or of the gateway's checks.
         let gateway_failure = lease.failed_checks.map(|failed| failed.to_string());
         let failure = failure.or(lease.ipv6_failure).or(gateway_failure);
         let status = failure.map_or(Status::Member, Status::Draining);

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! `dmux-daemons` reads the options, implements [`Gateway`] for the API, and calls [`serve`], or
-//! [`serve_at_changing_gateways`] on a joined machine.
+//! [`serve_at_changing_gateways`] on a *joined machine*: a member of the network that runs `dmux agent`.
 
 mod health;
 mod membership;
@@ -39,7 +39,7 @@ use super::probe::Probe;
 
 /// Lease renewals per lease duration.
 const RENEWALS: u32 = 4;
-/// The same for an idle lease.
+/// The same for an idle lease: a long one, which the gateway can shorten at any time.
 const IDLE_RENEWALS: u32 = 3;
 /// Interval between attempts to join while there is no lease.
 const RETRY: Duration = Duration::from_secs(1);
@@ -216,8 +216,9 @@ pub async fn serve_at_changing_gateways(
     stop: impl Future<Output = Stop>,
 ) -> Result<(), MemberError> {
     let mut requests = status::listen(&gateways.server);
-    // A direct member checks the group's address. Before it has that, the first check would be lost, and delay the join.
-    // A failure is repeated by the first membership, which can tell whether the server's address is the cause.
+    // With direct server return, the health check goes to the group's address. So this host gets that address first, or
+    // the first check would be lost and delay the join. An error is ignored here: the first membership tries again, and
+    // can tell whether the server's address is the cause.
     let _ = gateways.open_host();
     let mut memberships = Memberships::new(gateways.server.clone(), HealthMonitor::start(probe));
     registrations.mark_changed();

@@ -6,6 +6,10 @@
 //! flows, so a task keeps renewing there, by its unicast address, until it grants a lease of zero.
 //!
 //! With `--direct` (direct server return), this host has the group's address itself, on the device of a `GroupHost`.
+//! If the network drops its packets from that address, it *falls back to SNAT*: the gateway translates the addresses.
+//!
+//! A *joined machine* runs `dmux agent`, and is a member at each gateway separately. Only it asks for *idle leases*:
+//! long ones, which the gateway can shorten at any time.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::error::Error;
@@ -43,7 +47,7 @@ pub struct Nearest {
     renewed: watch::Receiver<Credentials>,
     socket: GatewaySocket,
     registration: SocketAddrV4,
-    direct: Option<GroupSocket>,
+    direct: Option<DirectMembership>,
     /// Tells the task that carries IPv6 packets which gateways respond. Only with `--direct` and
     /// [`Addressing::Anycast`].
     joins: Option<watch::Sender<Joins>>,
@@ -58,7 +62,7 @@ struct FormerGateway {
 }
 
 /// What a membership has for `--direct`.
-struct GroupSocket {
+struct DirectMembership {
     source: GroupSource,
     host: Arc<GroupHost>,
 }
@@ -114,6 +118,7 @@ fn mss_clamp(server: &Server, device: &str) -> Option<MssClamp> {
 
 /// The name of the device for IPv6. A long name loses its start, because its end tells the groups apart.
 fn ipv6_device(tun: &str) -> String {
+    // A device's name has at most 15 bytes, and the suffix takes two.
     const ROOM: usize = 13;
     format!("{}-6", &tun[tun.ceil_char_boundary(tun.len().saturating_sub(ROOM))..])
 }
@@ -141,9 +146,9 @@ impl Gateway for Nearest {
         }
 
         let earlier_gateway = self.core.gateway();
-        let was_translated = self.is_translated();
+        let had_fallen_back = self.has_fallen_back_to_snat();
         let joined = self.request(MemberRequest::Join).await;
-        self.warn_of_new_return_path(was_translated);
+        self.warn_of_changed_fallback(had_fallen_back);
 
         if let Some(direct) = &self.direct
             && joined.is_ok()
@@ -154,7 +159,7 @@ impl Gateway for Nearest {
             });
         }
 
-        self.note_responsiveness(self.core.gateway(), &joined);
+        self.publish_responsiveness(self.core.gateway(), &joined);
 
         // Anycast may have led this request to another gateway than the last one.
         self.former.retain(|former| Some(former.address) != self.core.gateway());
@@ -173,8 +178,8 @@ impl Gateway for Nearest {
     }
 
     async fn renewal_due(&mut self, lease: Duration) {
-        if self.core.is_idle {
-            self.socket.idle(&mut self.core, lease / IDLE_RENEWALS).await;
+        if self.core.has_idle_lease {
+            self.socket.await_idle_renewal(&mut self.core, lease / IDLE_RENEWALS).await;
         } else {
             tokio::time::sleep(lease / RENEWALS).await;
         }
@@ -229,7 +234,7 @@ impl NearestGateways {
         let direct = match &self.host {
             Some(host) => {
                 let source = GroupSource::bind(*server.config.group.ip(), &socket).await;
-                Some(GroupSocket { source: source.map_err(MemberError::GroupAddress)?, host: host.clone() })
+                Some(DirectMembership { source: source.map_err(MemberError::GroupAddress)?, host: host.clone() })
             }
             None => None,
         };
@@ -241,7 +246,7 @@ impl NearestGateways {
         let are_several = registrations.len() > 1;
         core.set_at_several_gateways(is_anycast && are_several);
         if !is_anycast {
-            core.idle_beside = u32::try_from(registrations.len().saturating_sub(1)).ok();
+            core.other_gateways_if_idle = u32::try_from(registrations.len().saturating_sub(1)).ok();
         }
         if let Some(host) = &self.host {
             host.joins.send_modify(|joins| joins.has_distinct_gateways = !is_anycast && are_several);
@@ -264,8 +269,8 @@ impl NearestGateways {
 
 impl Nearest {
     /// Tells the operator if the server has fallen back from direct return to translation, or has returned to it.
-    fn warn_of_new_return_path(&self, was_translated: bool) {
-        match (was_translated, self.is_translated()) {
+    fn warn_of_changed_fallback(&self, had_fallen_back: bool) {
+        match (had_fallen_back, self.has_fallen_back_to_snat()) {
             (false, true) => self.server.warn(
                 "the network drops this host's packets from the group's address, so the gateway translates addresses, and the server sees the gateway as its client",
             ),
@@ -277,7 +282,7 @@ impl Nearest {
     }
 
     /// Tells the task that carries IPv6 packets whether a gateway has granted a lease.
-    fn note_responsiveness(&self, gateway: Option<Ipv4Addr>, outcome: &Result<Duration, JoinError>) {
+    fn publish_responsiveness(&self, gateway: Option<Ipv4Addr>, outcome: &Result<Duration, JoinError>) {
         let (Some(joins), Some(gateway)) = (&self.joins, gateway) else { return };
         joins.send_if_modified(|joins| match outcome {
             // A former gateway ends the membership with a lease of zero, and then drops the server's packets.
@@ -291,7 +296,7 @@ impl Nearest {
     /// A joined machine only notes that in its status, because its operator has not asked for IPv6.
     async fn ipv6_failure(&self) -> Option<String> {
         let address = self.joins.as_ref()?.borrow().address?;
-        if !self.server.is_tcp() || self.server.gateway_check.is_none() || self.is_translated() {
+        if !self.server.is_tcp() || self.server.gateway_check.is_none() || self.has_fallen_back_to_snat() {
             return None;
         }
 
@@ -308,7 +313,7 @@ impl Nearest {
     }
 
     /// Whether the gateway translates addresses although the server has asked for direct return.
-    fn is_translated(&self) -> bool {
+    fn has_fallen_back_to_snat(&self) -> bool {
         self.direct.as_ref().is_some_and(|direct| direct.source.is_dropped())
     }
 
@@ -348,7 +353,7 @@ impl Nearest {
         let mut answered = Instant::now();
         while answered.elapsed() < MAX_FORMER_SILENCE {
             let joined = self.request(MemberRequest::Join).await;
-            self.note_responsiveness(Some(*self.registration.ip()), &joined);
+            self.publish_responsiveness(Some(*self.registration.ip()), &joined);
             match joined {
                 Ok(Duration::ZERO) | Err(JoinError::Refused(_)) => return,
                 Ok(lease) => {

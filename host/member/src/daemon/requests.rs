@@ -40,22 +40,23 @@ pub(super) enum MemberRequest {
 pub(super) struct GroupSource {
     /// Bound to the group's address and the port of the [`GatewaySocket`], which receives the answers.
     socket: UdpSocket,
-    path: DirectReturn,
+    /// The test whether the network passes packets from the group's address. It chooses the kind of each request.
+    test: DirectReturn,
     /// Whether the group's IPv4 address is only a placeholder for its IPv6 address. The network need not pass packets
     /// from it then, so requests use the server's own address.
-    is_hidden: bool,
+    is_placeholder: bool,
 }
 
 impl GroupSource {
     /// Binds to the group's address, with the port of the socket that receives the answers.
     pub async fn bind(group: Ipv4Addr, gateway_socket: &UdpSocket) -> io::Result<Self> {
         let socket = UdpSocket::bind((group, gateway_socket.local_addr()?.port())).await?;
-        Ok(Self { socket, path: DirectReturn::default(), is_hidden: twin::HIDDEN.contains(group) })
+        Ok(Self { socket, test: DirectReturn::default(), is_placeholder: twin::HIDDEN.contains(group) })
     }
 
     /// Whether the network drops packets from the group's address.
     pub fn is_dropped(&self) -> bool {
-        self.path.is_dropped()
+        self.test.is_dropped()
     }
 }
 
@@ -65,8 +66,8 @@ pub(super) struct GatewaySocket {
     socket: UdpSocket,
     registration: SocketAddrV4,
     /// The gateway's response times, and the verdict on its silence.
-    gateway: Liveness,
-    /// The zero of the times in `gateway`.
+    liveness: Liveness,
+    /// The zero of the times in `liveness`.
     started: Instant,
 }
 
@@ -76,7 +77,7 @@ fn unix_now() -> Duration {
 
 impl GatewaySocket {
     pub fn new(socket: UdpSocket, registration: SocketAddrV4) -> Self {
-        Self { socket, registration, gateway: Liveness::new(PATIENCE), started: Instant::now() }
+        Self { socket, registration, liveness: Liveness::new(PATIENCE), started: Instant::now() }
     }
 
     /// Sends a request until it is answered. Returns the duration of the lease, which is zero after a leave.
@@ -90,29 +91,30 @@ impl GatewaySocket {
     ) -> Result<Duration, JoinError> {
         // The limit leaves room for the whole test of direct return. A silent gateway ends the loop earlier.
         for _ in 0..DirectReturn::MAX_REQUESTS {
-            let is_standby = direct.as_ref().is_some_and(|direct| direct.path.is_standby());
+            let is_standby = direct.as_ref().is_some_and(|direct| direct.test.is_standby());
             self.send(core, request, direct.as_deref()).await;
             let mut answer = self.await_answer(core, is_standby).await;
 
             if let Some(direct) = &mut direct {
                 if answer.is_some() {
-                    direct.path.note_answered(core);
+                    direct.test.note_answered(core);
                 }
-                answer = direct.path.on_answer(answer);
+                // The test turns the lease of a standby request into `Again`, so that a direct request follows.
+                answer = direct.test.on_answer(answer);
             }
             match answer {
                 Some(Answer::Joined(lease)) => return Ok(lease),
-                // A refusal passes if its cause is temporary.
-                Some(Answer::Refused { why, passes: true }) => return Err(JoinError::Transient(why)),
-                Some(Answer::Refused { why, passes: false }) => return Err(JoinError::Refused(why)),
-                None if self.gateway.verdict(self.started.elapsed()) == Verdict::Dead => break,
+                Some(Answer::Refused { why, passes: is_temporary }) => {
+                    return Err(if is_temporary { JoinError::Transient(why) } else { JoinError::Refused(why) });
+                }
+                None if self.liveness.verdict(self.started.elapsed()) == Verdict::Dead => break,
                 // `Again` is an answer that needs another request, such as the gateway's challenge.
                 Some(Answer::Again) | None => {}
             }
         }
 
-        // The next call has its own patience.
-        self.gateway.suspend();
+        // This forgets the silence, so that the next call waits for the whole of `PATIENCE` again.
+        self.liveness.suspend();
         let cause = find_cause(self.registration).await;
         Err(JoinError::Transient(format!("no gateway answers at {}: {cause}", self.registration)))
     }
@@ -121,7 +123,7 @@ impl GatewaySocket {
     /// An *idle lease* is a long one, which the gateway shortens by answering the last request a second time.
     ///
     /// Renewals follow the wall clock, so that those of all groups of a machine go together and wake its link once.
-    pub async fn idle(&self, core: &mut MemberCore, interval: Duration) {
+    pub async fn await_idle_renewal(&self, core: &mut MemberCore, interval: Duration) {
         let into_interval = Duration::from_nanos((unix_now().as_nanos() % interval.as_nanos().max(1)) as u64);
         // Both outcomes mean the same: renew now.
         let _ = timeout(interval - into_interval, self.receive(core)).await;
@@ -130,14 +132,14 @@ impl GatewaySocket {
     async fn send(&mut self, core: &mut MemberCore, request: MemberRequest, direct: Option<&GroupSource>) {
         let nonce = rand::random();
         let message = match direct {
-            Some(direct) => direct.path.ask(core, unix_now(), nonce),
+            Some(direct) => direct.test.ask(core, unix_now(), nonce),
             None => core.ask(unix_now(), nonce, request == MemberRequest::Leave),
         };
-        self.gateway.asked(self.started.elapsed());
+        self.liveness.asked(self.started.elapsed());
 
         // A send error is ignored: no answer comes, and the request times out.
         let _ = match direct {
-            Some(direct) if direct.path.is_from_group() && !direct.is_hidden => {
+            Some(direct) if direct.test.is_from_group() && !direct.is_placeholder => {
                 direct.socket.send_to(&message, self.registration).await
             }
             _ => self.socket.send(&message).await,
@@ -148,17 +150,17 @@ impl GatewaySocket {
     /// It has no upper limit for a standby request, whose timeout would start the test of direct return again.
     async fn await_answer(&mut self, core: &mut MemberCore, is_standby: bool) -> Option<Answer> {
         let asked = self.started.elapsed();
-        let margin = self.gateway.response_time().margin(asked).max(REPEAT_AFTER.min);
-        let wait = if is_standby { margin } else { margin.min(REPEAT_AFTER.max) };
+        let usual_wait = self.liveness.response_time().margin(asked).max(REPEAT_AFTER.min);
+        let wait = if is_standby { usual_wait } else { usual_wait.min(REPEAT_AFTER.max) };
         let answer = timeout(wait, self.receive(core)).await.ok();
 
         let now = self.started.elapsed();
         // On a slow link the answer may belong to an earlier copy of the request.
-        let answered_request = if answer.is_some() { core.answered } else { None };
+        let answered_request = if answer.is_some() { core.last_answered } else { None };
         match answered_request {
-            Some(request) => self.gateway.answered(now, unix_now().saturating_sub(request.sent_at)),
+            Some(request) => self.liveness.answered(now, unix_now().saturating_sub(request.sent_at)),
             // If this process has run late, the delay does not count as the gateway's silence.
-            None => self.gateway.woke(now, asked + wait),
+            None => self.liveness.woke(now, asked + wait),
         }
         answer
     }

@@ -1,4 +1,6 @@
 //! The state of a server's memberships: a line in the log for each change, and a socket at which the agent asks for it.
+//!
+//! A server has one *membership* of its anycast group at each gateway. The *agent* is `dmux agent` on the same machine.
 
 use std::io;
 use std::net::SocketAddrV4;
@@ -66,14 +68,14 @@ impl StatusLog {
         Self { server, group, closes_flows, last: None }
     }
 
-    /// Whether there was no line yet.
-    pub(super) fn is_empty(&self) -> bool {
-        self.last.is_none()
+    /// Whether any status has had a line.
+    pub(super) fn has_reported(&self) -> bool {
+        self.last.is_some()
     }
 
-    /// The line for a status, if it is new. A new reason why the gateway is unreachable does not count, because such
-    /// reasons vary.
-    pub(super) fn line(&mut self, status: Status) -> Option<String> {
+    /// Records a status, and returns its line if it is new. A new reason why the gateway is unreachable does not count,
+    /// because such reasons vary.
+    pub(super) fn record(&mut self, status: Status) -> Option<String> {
         let stays_unreachable = matches!((&self.last, &status), (Some(Status::Unreachable(_)), Status::Unreachable(_)));
         if stays_unreachable || self.last.as_ref() == Some(&status) {
             return None;
@@ -108,7 +110,7 @@ mod tests {
     fn each_change_of_state_gets_one_line() {
         let mut log = StatusLog::new("203.0.113.7:22".parse().unwrap(), "198.51.100.20:22/tcp".into(), false);
         let mut lines = |statuses: &[Status]| -> Vec<String> {
-            statuses.iter().filter_map(|status| log.line(status.clone())).collect()
+            statuses.iter().filter_map(|status| log.record(status.clone())).collect()
         };
         let refused = "nothing listens on 203.0.113.7:22/tcp".to_owned();
         let expected = [

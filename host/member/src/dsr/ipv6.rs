@@ -8,6 +8,9 @@
 //!                                               │ learns
 //!  gateway ◀── IPv6 in IPv4 ── raw socket ◀─ ReturnPaths ◀─ TUN device ◀──┘
 //! ```
+//!
+//! An answer returns through the gateway that its client has come from. If that gateway seems dead, a copy goes to a
+//! *substitute*: another gateway that can send from the group's address.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -127,7 +130,7 @@ impl Ipv6Interface {
     /// Tunnels an answer to its client's gateway, and to that gateway's substitute if it has one.
     fn send_answer(&self, packet: &[u8], tunnels: &Socket, paths: &ReturnPaths, substitutes: &Substitutes) {
         let may_guess = !self.joins.borrow().has_distinct_gateways;
-        let Some(gateway) = paths.of_answer(packet, may_guess) else { return };
+        let Some(gateway) = paths.gateway_for(packet, may_guess) else { return };
         // A full buffer loses the packet, as a network would.
         let send_to = |gateway: Ipv4Addr| drop(tunnels.send_to(packet, &SocketAddr::from((gateway, 0)).into()));
 
@@ -257,7 +260,7 @@ impl ReturnPaths {
 
     /// The gateway for an answer. For an unknown client, the guess is the gateway of the last packet. Without
     /// `may_guess`, such a client gets no answers until it sends again.
-    fn of_answer(&self, packet: &[u8], may_guess: bool) -> Option<Ipv4Addr> {
+    fn gateway_for(&self, packet: &[u8], may_guess: bool) -> Option<Ipv4Addr> {
         let answer = Packet::parse_ip(packet).ok()?;
         let IpAddr::V6(client) = answer.flow.destination.ip() else { return None };
         if client.is_multicast() {
@@ -289,11 +292,11 @@ mod tests {
         let mut paths = ReturnPaths::default();
 
         paths.learn("2001:db8::8".parse().unwrap(), None, gateway);
-        assert_eq!(paths.of_answer(&answer, true), Some(gateway));
-        assert_eq!(paths.of_answer(&answer, false), None);
+        assert_eq!(paths.gateway_for(&answer, true), Some(gateway));
+        assert_eq!(paths.gateway_for(&answer, false), None);
 
         paths.learn(client, None, gateway);
-        assert_eq!(paths.of_answer(&answer, false), Some(gateway));
+        assert_eq!(paths.gateway_for(&answer, false), Some(gateway));
     }
 
     #[test]

@@ -11,7 +11,7 @@ const NO_PEER: &str = "00000000:0000";
 
 /// Whether a listener gets the datagrams to this address. False proves nothing: the server may be in a container, or
 /// have an IPv6 socket.
-pub(super) fn has(address: SocketAddrV4) -> bool {
+pub(super) fn has_listener(address: SocketAddrV4) -> bool {
     if !address.ip().is_loopback() && !kernel::has(*address.ip()) {
         return false;
     }
@@ -45,10 +45,10 @@ mod tests {
         let socket = UdpSocket::bind("127.0.0.77:0").unwrap();
         let port = socket.local_addr().unwrap().port();
         let bound = SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, 77), port);
-        assert!(has(bound));
-        assert!(!has(SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, 78), port)));
+        assert!(has_listener(bound));
+        assert!(!has_listener(SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, 78), port)));
 
         socket.connect("127.0.0.1:9").unwrap();
-        assert!(!has(bound));
+        assert!(!has_listener(bound));
     }
 }
