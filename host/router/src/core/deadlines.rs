@@ -23,6 +23,8 @@ impl RouterCore {
                 let is_corrected = clock.as_mut().is_some_and(|clock| clock.is_corrected(now));
                 if is_corrected || now.mono >= *until { self.send_greeting(now) } else { Vec::new() }
             }
+
+            // A registration has got no answer.
             State::Registering { bytes, sent, .. } if *sent <= RESENDS => {
                 *sent += 1;
                 let bytes = bytes.clone();
@@ -32,10 +34,13 @@ impl RouterCore {
                 self.failures = self.failures.saturating_add(1);
                 self.send_greeting(now)
             }
+
             State::Registered(session) => {
                 let session = *session;
                 self.on_keepalive_due(now, session)
             }
+
+            // A deregistration has got no answer.
             State::Leaving { until, .. } if now.mono >= *until => {
                 let confirmed = false;
                 self.finish_leaving(confirmed)
