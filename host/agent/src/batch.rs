@@ -1,7 +1,11 @@
 //! The IP packets of one read, in a buffer that the relay uses again. Pure.
 //!
-//! The relay fills a batch from one source, and then forwards its packets one by one. The public ports get only
-//! payloads from their sockets, so this module also builds the headers around those.
+//! The *relay*, the agent's loop, fills a batch from one source, and then forwards its packets one by one. One source
+//! is the *public ports*, at which a gateway's machine takes the clients of servers. Their sockets give only payloads,
+//! so this module also builds the headers around those.
+//!
+//! A *large segment* is a TCP segment with the data of several that fit the tunnels. It passes the gateway's switch as
+//! one frame, which is cheaper, and the relay cuts it afterwards.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
@@ -12,7 +16,7 @@ use dmux_wire::udp::UDP_LEN;
 use dmux_wire::{Ipv4, Ipv6, Udp};
 
 use super::drops::DropReason;
-use super::packet::{self, PARTS};
+use super::packet::{self, PARTS_PER_LARGE_SEGMENT};
 
 /// Packets that are read from one source before the others get their turn.
 pub(super) const BATCH: usize = 64;
@@ -76,9 +80,9 @@ pub(super) struct Batch {
     packets: Vec<Range<usize>>,
     /// The IPv4 identification of the next TCP segment. Only segments with consecutive numbers can be coalesced again.
     identification: u16,
-    /// Whether it makes large segments, which the relay cuts later.
+    /// Whether [`push_segment`](Self::push_segment) makes large segments.
     pub keeps_large_segments: bool,
-    /// A reason for each received packet that could not be added.
+    /// A reason for each received packet that could not be added. The sources fill this, and the relay empties it.
     pub dropped: Vec<DropReason>,
 }
 
@@ -110,12 +114,12 @@ impl Batch {
 
     /// Adds a TCP segment, which the kernel may have coalesced, as large segments or as packets that fit the tunnels.
     pub fn push_segment(&mut self, ip: IpHeader, whole: TcpSegment<'_>) -> Result<(), DropReason> {
-        let room = packet::room(whole.options);
-        let longest = if self.keeps_large_segments { PARTS * room } else { room };
-        for large in packet::parts(whole, longest) {
+        let max_payload = packet::max_payload(whole.options);
+        let longest = if self.keeps_large_segments { PARTS_PER_LARGE_SEGMENT * max_payload } else { max_payload };
+        for large in packet::split_segment(whole, longest) {
             // Each part into which the relay cuts this segment later needs an identification of its own.
             let identification = self.identification;
-            let parts_after_cut = large.payload.len().div_ceil(room).max(1);
+            let parts_after_cut = large.payload.len().div_ceil(max_payload).max(1);
             self.identification = identification.wrapping_add(parts_after_cut as u16);
             self.push_with(|out| {
                 ip.emit_numbered(identification, TCP, large.wire_len(), out)?;

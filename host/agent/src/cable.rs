@@ -1,7 +1,8 @@
-//! The *cable*: the link between the agent of a gateway's machine and that gateway's switch. The relay sends and
+//! The *cable*: the link between the agent of a gateway's machine and that gateway's switch. The agent's loop sends and
 //! receives IP packets on it, and this module adds and removes their Ethernet headers.
 //!
-//! It is a TAP interface, which the switch uses as a port, so that busy flows return by the switch's kernel path.
+//! It is a TAP interface, which the switch uses as a port. So the switch can forward busy flows in the kernel, as on
+//! any other interface.
 
 use std::io;
 
@@ -34,7 +35,7 @@ impl Cable {
     pub fn create() -> io::Result<Self> {
         let builder = DeviceBuilder::new().name(CABLE).layer(tun_rs::Layer::L2).mtu(MTU).enable(false);
         let device = builder.with(|builder| _ = builder.offload(true)).build_async()?;
-        // A read-only /proc/sys only adds frames of the kernel, which `receive` skips.
+        // This fails if /proc/sys is read-only. The kernel then sends IPv6 frames of its own, which `receive` skips.
         let _ = Sysctl::IPV6_OFF.set(CABLE);
         device.enabled(true)?;
         Ok(Self {
@@ -60,6 +61,7 @@ impl Cable {
                     Err(error) => batch.dropped.push(error.into()),
                 },
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                // Another program may have deleted the interface.
                 Err(_) => {
                     self.restore()?;
                     break;

@@ -3,6 +3,10 @@
 //!
 //! The agent has a routing table of its own, whose default route leads into the device. Rules select that table for
 //! packets from the machine's addresses in the network, and for packets to the network.
+//!
+//! The *relay* is the agent's loop, and the *map* its list of the network's machines. A *site* is a gateway's machine.
+//! A *member* is a server in an anycast group, and *visitors* are that group's clients. A switch wraps their packets in
+//! IPv4 for a *direct* member, which has the group's address itself.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -23,7 +27,7 @@ use dmux_wire::ipv4::TCP;
 use super::map::{Map, Ports};
 use super::packet::SPARE_ADDRESS;
 
-/// Above any datagram of a group, because the tunnel's own datagrams may be fragmented.
+/// The MTU of the device. It is above any datagram of a group, because the tunnel's own datagrams may be fragmented.
 pub(super) const MTU: u16 = 9000;
 
 /// The device, and what the agent has set up for it.
@@ -37,7 +41,7 @@ pub(super) struct InnerDevice {
     /// This machine's TCP groups whose address the kernel has, which `dmux member --direct` gives it.
     direct_groups: Vec<Ports>,
     /// At a member: the source address of this machine's packets to the sites.
-    pub uplink: Option<Ipv4Addr>,
+    pub uplink_address: Option<Ipv4Addr>,
 }
 
 impl InnerDevice {
@@ -55,7 +59,7 @@ impl InnerDevice {
             rules: Rules::open(Family::Ipv4)?,
             routed: Vec::new(),
             direct_groups: Vec::new(),
-            uplink: None,
+            uplink_address: None,
         })
     }
 
@@ -65,9 +69,10 @@ impl InnerDevice {
         let own = map.peers.get(&map.own).cloned().unwrap_or_default();
         self.direct_groups = own.groups.clone();
         self.direct_groups.retain(|group| group.protocol == TCP && kernel::has(*group.first.ip()));
-        self.uplink =
+        self.uplink_address =
             if own.groups.is_empty() { None } else { map.sites.iter().find_map(|site| kernel::source_to(site.outer?)) };
 
+        // Such a site has the kernel forward its segments to visitors, with the machine's own address as their source.
         if map.has_one_address() {
             // After a failure, the relay's test finds that the kernel does not forward.
             let _ = Sysctl::IPV4_FORWARDING.set(DEVICE);
@@ -99,6 +104,7 @@ impl InnerDevice {
         }
 
         // So do packets to the network, also if a VPN or the LAN's DHCP server has a route of its own for them.
+        // The spare address, which no machine has, is for packets that the relay wants back from the kernel.
         let destinations = self.routed.iter().copied().chain([Ipv4Prefix::host(SPARE_ADDRESS)]);
         rules.extend(destinations.map(|to| destination_rule(Prefix::new(to.address(), to.length()), AGENT_TABLE)));
         rules
@@ -106,7 +112,7 @@ impl InnerDevice {
 
     /// Whether the kernel can take the visitor's segment out of this tunnel at once. That saves the way through
     /// `dmux member`, which unwraps all other tunnels.
-    pub fn takes_unwrapped(&self, tunnel: &Packet<'_>) -> bool {
+    pub fn can_take_unwrapped(&self, tunnel: &Packet<'_>) -> bool {
         if tunnel.flow.protocol != IPV4_IN_IPV4 || tunnel.is_fragment {
             return false;
         }

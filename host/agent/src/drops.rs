@@ -1,7 +1,10 @@
 //! Why the agent drops packets, and how often. Pure.
 //!
-//! The relay's core counts each drop in a [`DropLog`]. The log also remembers in which recent seconds there were drops,
-//! so that the status can tell a burst from a lasting fault.
+//! The *relay*, the agent's packet loop, counts each drop in a [`DropLog`]. The log also remembers in which recent
+//! seconds there were drops, so that the status can tell a burst from a lasting fault.
+//!
+//! A *joined* machine is one of the network, and was *invited* with certain roles. A *stranger* is any other host, and
+//! a *visitor* a host that has sent to one of the network's servers.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -81,6 +84,7 @@ struct History {
 }
 
 impl History {
+    /// As `seconds`, but bit N stands for N seconds before `now`.
     fn seconds_before(&self, now: Duration) -> u64 {
         let age = now.as_secs().saturating_sub(self.last_second);
         self.seconds.unbounded_shl(u32::try_from(age).unwrap_or(u32::MAX))
@@ -112,7 +116,7 @@ impl<Cause: Ord + Clone> DropLog<Cause> {
         history.set_total(now, history.packets + 1);
     }
 
-    /// Follows the counter of another process.
+    /// Takes the present value of a counter that another process keeps. An increase counts as a drop in this second.
     pub fn set_total(&mut self, now: Duration, cause: Cause, packets: u64) {
         self.0.entry(cause).or_default().set_total(now, packets);
     }

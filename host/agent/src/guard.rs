@@ -1,8 +1,14 @@
-//! Lets only the agent's device speak as a gateway, a service or a machine.
+//! Drops packets with a forged source: only dmux's own devices may bring those from the addresses of the network's
+//! gateways, services and machines.
 //!
-//! The daemons behind an agent believe source addresses, because the tunnels have verified them. But Linux takes a packet
-//! for any of its addresses from any interface, unless `rp_filter` is strict. So an nftables table drops what a neighbour
-//! on the LAN, a container or a local user sends in the network's name. It ends with the agent, as the daemons do.
+//! The daemons behind an agent believe source addresses, because the tunnels have verified them. But Linux takes a
+//! packet for any of its addresses from any interface, unless `rp_filter` is strict. So an nftables table drops what a
+//! neighbour on the LAN, a container or a local user sends in the network's name. It ends with the agent, as the
+//! daemons do.
+//!
+//! The relay, the agent's loop, updates the table after each new map of the network, and every second. A machine's
+//! *inner* address is the one that it has inside the tunnels. A *member* is a server in an anycast group, to which
+//! gateways send packets wrapped in IPv4. A *router* is a daemon to which gateways pass their clients' packets by UDP.
 
 use std::io;
 
@@ -30,7 +36,7 @@ struct Protected {
 
 /// The relay's nftables table, once it has been added.
 #[derive(Debug, Default)]
-pub(super) struct Guard(Option<Installed>);
+pub(super) struct SourceGuard(Option<Installed>);
 
 #[derive(Debug)]
 struct Installed {
@@ -39,9 +45,9 @@ struct Installed {
     _table: OwnedRule,
 }
 
-impl Guard {
+impl SourceGuard {
     /// Brings the rules up to date. After a failure, the former ones stay.
-    pub fn follow(&mut self, map: &Map, router_ports: &[u16]) -> io::Result<()> {
+    pub fn update(&mut self, map: &Map, router_ports: &[u16]) -> io::Result<()> {
         // The routed prefixes add the addresses of gateways that were configured by hand.
         let mut sources = vec![INNER_PREFIX, map.prefix];
         let others = map.routed_prefixes().into_iter().filter(|routed| *routed != map.prefix);

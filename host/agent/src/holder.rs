@@ -1,8 +1,11 @@
 //! Which process has the tunnel of a key, when two machines use that key, as after cloning a disk. Pure.
 //!
-//! Each agent puts a random number into its probes, its *instance*. A restart changes the instance for good. So an
-//! instance that returns after another one proves that two agents run. The one that has returned is the older, and keeps
-//! the tunnel for as long as it sends probes.
+//! Agents send *probes* through their tunnels at intervals. Each agent puts a random number into its probes, its
+//! *instance*. A restart changes the instance for good. So an instance that returns after another one proves that two
+//! agents run. The one that has returned is the older, and keeps the tunnel for as long as it sends probes.
+//!
+//! That agent is the tunnel's *holder*, the other one its *rival*, and the time in which both try is a *contest*. The
+//! two are told apart by their *outer* addresses, from which their encrypted datagrams come.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -57,7 +60,7 @@ impl Holder {
         self.rival(now).is_none() || from == holder.outer || now >= holder.heard + HOLDER_SILENCE
     }
 
-    /// Notes a handshake that was not admitted.
+    /// Notes a handshake that was not admitted, which prolongs the contest.
     pub fn on_refused_handshake(&mut self, now: Duration, from: SocketAddr) {
         self.contest = Some(Contest { rival: from, until: now + CONTEST });
     }

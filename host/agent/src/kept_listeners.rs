@@ -1,8 +1,12 @@
 //! Lets the listeners of the public TCP ports outlast the agent, in systemd's store of descriptors.
 //!
+//! At these ports, a gateway's machine takes *visitors*, the clients of the network's servers. The agent reads their
+//! segments from a raw socket and passes them on, so the connections do not end at this machine, and the listeners
+//! accept nothing.
+//!
 //! Without a listener, the kernel answers each visitor's segment with a reset. So a restart of the agent would end the
-//! connections that a switch and its members have kept. systemd holds the descriptors across a restart and a crash, and
-//! closes them when the unit is stopped. Without systemd, nothing is kept.
+//! connections that the gateway's switch and the servers have kept. systemd holds the descriptors across a restart and
+//! a crash, and closes them when the unit is stopped. Without systemd, nothing is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -59,7 +63,8 @@ impl KeptListeners {
 
         let listener = open(address)?;
         let name = name_of(address);
-        report(sd_notify::notify_with_fds(&[NotifyState::FdStore, NotifyState::FdName(&name)], &[listener.as_fd()]));
+        let store = [NotifyState::FdStore, NotifyState::FdName(&name)];
+        warn_on_failure(sd_notify::notify_with_fds(&store, &[listener.as_fd()]));
         self.stored.insert(address);
         Ok(listener)
     }
@@ -68,7 +73,7 @@ impl KeptListeners {
     pub(super) fn keep_only(&mut self, in_use: &BTreeSet<SocketAddr>) {
         self.inherited.clear();
         for address in self.stored.extract_if(.., |address| !in_use.contains(address)) {
-            report(sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(&name_of(address))]));
+            warn_on_failure(sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(&name_of(address))]));
         }
     }
 }
@@ -78,7 +83,7 @@ fn name_of(address: SocketAddr) -> String {
     address.to_string().replace(':', "-")
 }
 
-fn report(result: io::Result<()>) {
+fn warn_on_failure(result: io::Result<()>) {
     if let Err(error) = result {
         tracing::warn!(%error, "systemd does not follow the public ports, so a restart of the agent may reset visitors");
     }

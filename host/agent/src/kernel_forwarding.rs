@@ -1,4 +1,4 @@
-//! Whether the kernel forwards the packets of the agent's device. Pure.
+//! Whether the kernel forwards the packets of the agent's TUN device. No IO, no clock.
 //!
 //! A site sends TCP segments to visitors through that device if it can, because the kernel then takes up to 64 KB at
 //! once. A raw socket takes one segment at a time, but needs no forwarding, which a firewall or a container may forbid.
@@ -25,7 +25,9 @@ const RETRY_EVERY: Duration = Duration::from_secs(10);
 /// The results of the relay's tests.
 #[derive(Debug, Default)]
 pub(super) struct KernelForwarding {
+    /// Until this time, the last returned packet counts.
     passed_until: Duration,
+    /// While the tests fail: the earliest time of the next one.
     next_retry: Duration,
 }
 
@@ -35,8 +37,9 @@ impl KernelForwarding {
         now < self.passed_until
     }
 
-    /// To be called every second. Whether to write a test packet now.
-    pub fn is_due(&mut self, now: Duration) -> bool {
+    /// To be called every second. Returns whether to write a test packet now, and then counts it as written. While the
+    /// tests pass, each call starts one.
+    pub fn start_test_if_due(&mut self, now: Duration) -> bool {
         if self.has_passed(now) {
             return true;
         }
@@ -49,14 +52,14 @@ impl KernelForwarding {
         true
     }
 
-    /// A test packet, which has the same source as the segments to visitors. Its destination is an address of the
-    /// tunnels' network that no machine has.
-    pub fn packet(local: Ipv4Addr) -> Result<Vec<u8>, DropReason> {
+    /// A test packet, which has the same source as the segments to visitors: `local`, the machine's address. Its
+    /// destination is an address of the tunnels' network that no machine has.
+    pub fn test_packet(local: Ipv4Addr) -> Result<Vec<u8>, DropReason> {
         Ok(Ipv4::new(local, SPARE_ADDRESS, TEST_PROTOCOL).packet(&[])?)
     }
 
-    /// Handles a packet from the kernel. Returns whether it was a test packet.
-    pub fn takes(&mut self, now: Duration, packet: &Packet<'_>) -> bool {
+    /// Notes a passed test if this packet from the kernel is a test packet. Returns whether it was one.
+    pub fn note_if_test_packet(&mut self, now: Duration, packet: &Packet<'_>) -> bool {
         let is_test = packet.flow.protocol == TEST_PROTOCOL && packet.flow.destination.ip() == SPARE_ADDRESS;
         if is_test {
             self.passed_until = now + VALID_FOR;
@@ -73,11 +76,11 @@ mod tests {
     fn forwarding_counts_only_while_test_packets_return() {
         let start = Duration::from_secs(100);
         let mut test = KernelForwarding::default();
-        assert!(test.is_due(start) && !test.has_passed(start));
-        assert!(!test.is_due(start + Duration::from_secs(1)), "a failed test is repeated seldom");
+        assert!(test.start_test_if_due(start) && !test.has_passed(start));
+        assert!(!test.start_test_if_due(start + Duration::from_secs(1)), "a failed test is repeated seldom");
 
-        let returned = KernelForwarding::packet(Ipv4Addr::new(192, 0, 2, 1)).unwrap();
-        assert!(test.takes(start, &Packet::parse(&returned).unwrap()));
+        let returned = KernelForwarding::test_packet(Ipv4Addr::new(192, 0, 2, 1)).unwrap();
+        assert!(test.note_if_test_packet(start, &Packet::parse(&returned).unwrap()));
         assert!(test.has_passed(start));
         assert!(!test.has_passed(start + VALID_FOR));
     }

@@ -7,10 +7,12 @@
 //!   public port ── up to 64 kB ──▶ `Batch` ── 8 kB ──▶ switch ── 8 kB, maybe in a tunnel ──▶ `cut` ── MSS ──▶ next hop
 //! ```
 //!
-//! Segmentation offload cannot do this job: it has no way to describe the tunnel that the switch puts around a segment.
+//! Segmentation offload cannot do this job: it has no way to describe the tunnel, a further IPv4 header, that the
+//! switch puts around a segment.
 //!
 //! A *large segment* is a TCP segment with more data than the maximum segment size (MSS) of the tunnels. It exists only
-//! between the public ports and the switch, and the relay cuts it before it goes anywhere else.
+//! between the *public ports*, at which the gateway's machine takes visitors, and the switch. The agent's loop cuts it
+//! before it goes anywhere else.
 
 use dmux_wire::internal::Tcp;
 use dmux_wire::internal::ip_packet::{Content, Packet, is_ipv6};
@@ -19,19 +21,19 @@ use dmux_wire::{Ipv4, Ipv6};
 
 use super::batch::Batch;
 use super::drops::DropReason;
-use super::packet::{MSS, parts, room};
+use super::packet::{MSS, max_payload, split_segment};
 
 /// A TCP header without options.
 const TCP_LEN: usize = 20;
 
 /// Whether a packet is a large segment, or a tunnel with one.
 pub(super) fn is_large(packet: &Packet<'_>) -> bool {
-    let is_long = |packet: &Packet<'_>| packet.payload.len() > TCP_LEN + usize::from(MSS) && !packet.is_fragment;
-    if !is_long(packet) {
+    let exceeds_mss = |packet: &Packet<'_>| packet.payload.len() > TCP_LEN + usize::from(MSS) && !packet.is_fragment;
+    if !exceeds_mss(packet) {
         return false;
     }
     let inner = packet.tunnelled().unwrap_or(*packet);
-    matches!(inner.content, Content::Tcp(_)) && is_long(&inner)
+    matches!(inner.content, Content::Tcp(_)) && exceeds_mss(&inner)
 }
 
 /// Adds the parts of a packet that [`is_large`] to a batch. Each keeps the packet's tunnel.
@@ -52,7 +54,7 @@ pub(super) fn cut(bytes: &[u8], out: &mut Batch) -> Result<(), DropReason> {
 
     let whole = Tcp::parse(inner.payload)?;
     let header_length = inner_bytes.len() - inner.payload.len();
-    for (number, part) in (0..).zip(parts(whole, room(whole.options))) {
+    for (number, part) in (0..).zip(split_segment(whole, max_payload(whole.options))) {
         out.push_with(|packet| {
             if let Some(tunnel) = tunnel {
                 tunnel.emit(header_length + part.wire_len(), packet)?;
@@ -76,7 +78,8 @@ impl Header {
         if is_ipv6(bytes) { Ok(Self::V6(Ipv6::parse(bytes)?.0)) } else { Ok(Self::V4(Ipv4::parse(bytes)?.header)) }
     }
 
-    /// Appends the header for the part with this number. A receiver coalesces only parts with consecutive identifications.
+    /// Appends the header for the part with this number. A receiver coalesces only parts with consecutive
+    /// identifications.
     fn emit(self, number: u16, length: usize, out: &mut Vec<u8>) -> Result<(), DropReason> {
         match self {
             Self::V4(header) => {

@@ -9,6 +9,9 @@
 //!                                 any host ──▶ public ports ────┘   (at a site with one address)
 //! ```
 //!
+//! The *relay* is the agent's packet loop. *Visitors* are the hosts outside the network. A *pure* module does no IO and
+//! reads no clock.
+//!
 //! | module | content |
 //! | --- | --- |
 //! | `core` | all decisions: where a packet goes, whether it may, and which site is the nearest (pure) |

@@ -2,8 +2,8 @@
 //! the [`Map`], and the relay routes and filters by it.
 //!
 //! A *site* is a gateway's machine. Each machine has an *inner* address, which it uses inside the tunnels and by which
-//! it is known here. A site also has an *outer* address, at which the tunnels end. *Visitors* are the clients of
-//! groups.
+//! it is known here. A site also has an *outer* address, at which the tunnels end. A *group* is an anycast address with
+//! ports. Its servers are its *members*, and its clients *visitors*. The *relay* is the agent's packet loop.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
@@ -19,6 +19,7 @@ use super::port_test_results::TestOrders;
 pub struct Ports {
     /// The group's address and its first port.
     pub first: SocketAddrV4,
+    /// Its last port.
     pub last: u16,
     /// The IP protocol number of TCP or UDP.
     pub protocol: u8,
@@ -30,7 +31,7 @@ impl Ports {
     }
 
     /// Whether a server at these ports can be the origin of a packet. The caller checks the address.
-    pub(super) fn can_send(self, packet: &Packet<'_>) -> bool {
+    pub(super) fn can_be_origin_of(self, packet: &Packet<'_>) -> bool {
         let flow = match packet.content {
             Content::Tcp(_) | Content::Udp => packet.flow,
             Content::IcmpError(cause) => cause.reversed(),
@@ -64,6 +65,7 @@ pub struct Site {
     pub gateway: Ipv4Addr,
     /// Its switch has no uplink, so visitors arrive at the public ports of its machine.
     pub has_one_address: bool,
+    /// An operator has told clients to prefer other sites.
     pub is_drained: bool,
 }
 
@@ -72,9 +74,11 @@ pub struct Site {
 pub struct Map {
     /// The inner address of this machine.
     pub own: Ipv4Addr,
-    /// The dmux-prefix, which has the next two addresses and those of the groups.
+    /// The anycast prefix of all gateways, which has the next two addresses and those of the groups.
     pub prefix: Ipv4Prefix,
+    /// The address to which clients tunnel their packets.
     pub service: Ipv4Addr,
+    /// The address at which routers and members register.
     pub registration: Ipv4Addr,
     pub sites: Vec<Site>,
     /// By their inner addresses: this machine and the sites; at a site, all.
@@ -102,8 +106,8 @@ pub struct OwnServer {
 }
 
 impl OwnServer {
-    /// Whether this may be the group's address. The agent does not know that of IPv6.
-    pub(super) fn may_have(self, address: IpAddr) -> bool {
+    /// Whether this may be the group's address. Any IPv6 address may, because the agent knows only the IPv4 one.
+    pub(super) fn may_have_address(self, address: IpAddr) -> bool {
         address.is_ipv6() || address == *self.group.first.ip()
     }
 
@@ -128,7 +132,7 @@ pub struct OwnPorts {
     pub routers: Vec<u16>,
 }
 
-/// A map with the facts for which that released type has no field.
+/// All that the agent tells its relay: a [`Map`], which as a released type can get no new fields, and further facts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Directions {
     pub map: Map,
@@ -136,7 +140,7 @@ pub struct Directions {
     pub over_ipv6: BTreeMap<Ipv4Addr, Ipv6Addr>,
     /// `None` for a program that gives only a map: the switches then reach all ports of a member.
     pub own_ports: Option<OwnPorts>,
-    /// At a site whose switch has no port but the cable, so that all its packets return to the agent.
+    /// True at a site whose switch has no port but that to the agent, so that all its packets return to the agent.
     pub is_only_port: bool,
     pub tests: TestOrders,
 }
@@ -152,7 +156,7 @@ impl Map {
         self.site(machine).is_some()
     }
 
-    /// Whether this machine is a site with public ports.
+    /// Whether this machine is a site that takes visitors at its own address.
     pub(super) fn has_one_address(&self) -> bool {
         self.site(self.own).is_some_and(|own| own.has_one_address)
     }
@@ -170,7 +174,8 @@ impl Map {
             prefixes.extend(self.sites.iter().map(|site| Ipv4Prefix::host(site.gateway)));
         }
 
-        // Such a route would break the tunnel to that site. A stolen gateway could use it to hide the other sites.
+        // A route that covers a site's outer address would break the tunnel to that site. A stolen gateway could use it
+        // to hide the other sites.
         let public_addresses: Vec<_> = self.sites.iter().filter_map(|site| site.outer).collect();
         prefixes.retain(|prefix| !public_addresses.iter().any(|address| prefix.contains(*address)));
         prefixes

@@ -1,7 +1,7 @@
 //! The datagrams that wait for the tunnels' socket. Those of one length to one address leave by one system call.
 //!
-//! `tunnels` encrypts straight into the outbox, and the relay flushes it once in each round. Consecutive datagrams form
-//! a *run*, which the kernel splits again (UDP segmentation offload).
+//! The module `tunnels` encrypts straight into the outbox, and the agent's loop flushes it once in each round.
+//! Consecutive datagrams form a *run*, which the kernel splits again (UDP segmentation offload).
 
 use std::ops::Range;
 
@@ -19,7 +19,7 @@ struct Run {
 
 impl Run {
     /// Whether a further datagram can join this run.
-    fn takes(&self, to: Path, length: usize) -> bool {
+    fn can_append(&self, to: Path, length: usize) -> bool {
         let has_short_end = !self.bytes.len().is_multiple_of(self.length);
         self.to == to && length <= self.length && !has_short_end
     }
@@ -52,7 +52,7 @@ impl Outbox {
         debug_assert!(length > 0, "WireGuard has no empty messages");
         let start = self.used();
         match self.runs.last_mut() {
-            Some(run) if run.takes(to, length) => run.bytes.end += length,
+            Some(run) if run.can_append(to, length) => run.bytes.end += length,
             _ => self.runs.push(Run { to, bytes: start..start + length, length }),
         }
     }

@@ -1,4 +1,9 @@
-//! The changes that the agent makes in TCP segments of visitors: it cuts them, and changes their addresses and maximum size. Pure.
+//! The changes that the agent makes in TCP segments: it cuts them, changes their addresses, and lowers the maximum
+//! segment size (MSS) in their handshakes. No IO.
+//!
+//! The segments are those between the servers of an anycast group and their clients. They may travel in two tunnels at
+//! once: a gateway's switch wraps them in IPv4 for a *direct member*, a server that has the group's address itself, and
+//! the agents carry that packet by WireGuard.
 
 use std::net::Ipv4Addr;
 
@@ -16,23 +21,25 @@ pub(super) const MSS: u16 = 1340;
 const SEGMENT_HEADERS: u16 = 60;
 /// The place of the checksum in a TCP header.
 pub(super) const TCP_CHECKSUM_AT: usize = 16;
-/// An inner address that no machine and no gateway has.
+/// An address of the tunnels' network that no machine and no gateway has. The kernel routes it to the agent.
 pub(super) const SPARE_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 0);
 
-/// The segments of [`MSS`] in a large one (`large_segments.rs`). With all headers, it fits the cable's MTU.
-pub(super) const PARTS: usize = 6;
+/// The number of segments of [`MSS`] that pass the gateway's switch as one large segment (`large_segments.rs`). With
+/// all headers, that fits the MTU of the link to the switch.
+pub(super) const PARTS_PER_LARGE_SEGMENT: usize = 6;
 
-/// The payload of a segment with these options that fits the tunnels.
-pub(super) fn room(options: &[u8]) -> usize {
+/// The most data with which a segment that has these TCP options fits the tunnels.
+pub(super) fn max_payload(options: &[u8]) -> usize {
     usize::from(MSS) - options.len()
 }
 
-/// The parts of a segment, with at most `room` bytes of payload. A segment without data is one part.
-pub(super) fn parts(whole: TcpSegment<'_>, room: usize) -> impl Iterator<Item = TcpSegment<'_>> {
-    (0..whole.payload.len().max(1)).step_by(room).map(move |offset| {
-        let end = whole.payload.len().min(offset + room);
+/// The parts of a segment, with at most `max_payload` bytes of payload. A segment without data is one part.
+pub(super) fn split_segment(whole: TcpSegment<'_>, max_payload: usize) -> impl Iterator<Item = TcpSegment<'_>> {
+    (0..whole.payload.len().max(1)).step_by(max_payload).map(move |offset| {
+        let end = whole.payload.len().min(offset + max_payload);
         let mut part = TcpSegment { payload: &whole.payload[offset..end], ..whole };
         part.header.sequence = whole.header.sequence.wrapping_add(offset as u32);
+        // These flags are about the end of the data, so only the last part keeps them.
         if end < whole.payload.len() {
             part.header.flags &= !(Tcp::FIN | Tcp::PSH);
         }
@@ -66,8 +73,8 @@ fn sum_of_addresses(header: Ipv4) -> u16 {
     !checksum::Sum::default().bytes(&header.src.octets()).bytes(&header.dst.octets()).finish()
 }
 
-/// Limits the segments of a TCP connection over IPv4 to [`MSS`], and to what fits a tunnel with this MTU. It also does so
-/// inside the tunnel to a member.
+/// Limits the segments of a TCP connection over IPv4 to [`MSS`], and to what fits a tunnel with this MTU. It also does
+/// so inside the tunnel to a member.
 pub(super) fn clamp_mss(bytes: &mut [u8], mtu: Option<u16>) {
     let mss = mtu.map_or(MSS, |mtu| MSS.min(mtu - SEGMENT_HEADERS));
     let start = if plain_protocol(bytes) == Some(IPV4_IN_IPV4) { IPV4_LEN } else { 0 };

@@ -2,6 +2,8 @@
 //!
 //! A part is an IPv4 fragment inside the tunnel, with protocol 254 and without addresses. Its payload is a piece of the
 //! whole packet, header included. Only an agent that has answered an MTU probe, or has sent one, gets parts.
+//!
+//! The module `tunnels` splits a packet before it encrypts it, and reassembles the parts after their decryption.
 
 use std::net::Ipv4Addr;
 
@@ -44,7 +46,7 @@ pub(super) enum Arrival {
     NoPart,
     /// A part after which more must come.
     Incomplete,
-    /// The last part, and so this packet.
+    /// The last part, which has completed this packet.
     Whole(Vec<u8>),
 }
 

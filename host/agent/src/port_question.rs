@@ -5,8 +5,10 @@
 //!   answer     "\0dmux port:" │ state (1)
 //! ```
 //!
-//! A site answers at each of its UDP ports. A member's checks need that twice: UDP has no handshake that would show a
-//! port to be open, and the handshake of TCP does not show which program has the port.
+//! A *site* is a gateway's machine. It opens the ports of anycast groups at its own address, and answers these
+//! questions at each of its UDP ports. The servers of a group ask them when they check that their group can be reached.
+//! They have two reasons: UDP has no handshake that would show a port to be open, and the handshake of TCP does not
+//! show which program has the port.
 
 const QUESTION: &[u8] = b"\0dmux port?";
 const ANSWER: &[u8] = b"\0dmux port:";
@@ -33,7 +35,8 @@ impl PortState {
         Some((protocol, u16::from_be_bytes([high, low])))
     }
 
-    /// It is shorter than the question, and no question itself, so a forged source gains nothing.
+    /// The datagram with this state. It is shorter than the question, and no question itself, so a forged source gains
+    /// nothing.
     pub(super) fn answer(self) -> Vec<u8> {
         [ANSWER, &[self as u8]].concat()
     }

@@ -1,4 +1,9 @@
-//! Lets a direct member's TCP server listen at another port than its group's, and still see its visitors' addresses. Pure.
+//! Lets a direct member's TCP server listen at another port than its group's, and still see its visitors' addresses.
+//! Pure.
+//!
+//! A *member* is a server in an anycast group, and *visitors* are the group's clients. A *direct* member has the
+//! group's address itself, and a gateway's switch tunnels the visitors' packets to it unchanged. The agent's loop calls
+//! this module for each packet to and from this machine's kernel.
 //!
 //! ```text
 //!   tunnel ── visitor ▶ group:2222 ──▶ translate_inbound ─── visitor ▶ group:22 ──▶ kernel
@@ -18,8 +23,8 @@ use dmux_wire::ipv6::IPV6_LEN;
 use super::map::OwnServer;
 use super::packet::TCP_CHECKSUM_AT;
 
-/// Visitors in one generation of [`PortTranslation::visitors`].
-const GENERATION: usize = 100_000;
+/// The size at which [`PortTranslation::visitors`] is full, and starts anew.
+const MAX_VISITORS: usize = 100_000;
 /// Offsets in the headers of TCP and ICMP.
 const SOURCE_PORT_AT: usize = 0;
 const DESTINATION_PORT_AT: usize = 2;
@@ -28,13 +33,13 @@ const ICMP_CHECKSUM_AT: usize = 2;
 /// A visitor, and the server's port that it uses.
 type Visit = (SocketAddr, u16);
 
-/// The relay's translation for this machine's servers. A *direct* member has the group's address itself, and gets its
-/// visitors' packets in tunnels from a switch.
+/// The translation for this machine's servers.
 #[derive(Debug, Default)]
 pub(super) struct PortTranslation {
     /// The direct TCP servers. Empty if none of them needs a translation.
     servers: Vec<OwnServer>,
-    /// The group's port of each recent visitor whose server serves several groups. Each of its packets renews the entry.
+    /// The group's port of each recent visitor whose server serves several groups. Each of its packets renews the
+    /// entry.
     visitors: HashMap<Visit, u16>,
     /// What `visitors` had when it was last full. So visitors that have left are forgotten without timers.
     earlier_visitors: HashMap<Visit, u16>,
@@ -104,19 +109,20 @@ impl PortTranslation {
 
         let server = answer.flow.source;
         let visit = (answer.flow.destination, server.port());
-        let first = self.group_ports(server).next()?;
-        let port = self.visitors.get(&visit).or_else(|| self.earlier_visitors.get(&visit)).copied().unwrap_or(first);
+        let first_group_port = self.group_ports(server).next()?;
+        let noted_group_port = self.visitors.get(&visit).or_else(|| self.earlier_visitors.get(&visit));
+        let port = noted_group_port.copied().unwrap_or(first_group_port);
         let start = offset_of(answer.payload, bytes);
         Some(Rewrite { port_at: start + SOURCE_PORT_AT, checksum_at: start + TCP_CHECKSUM_AT, port })
     }
 
     fn server_port(&self, group: SocketAddr) -> Option<u16> {
-        self.servers.iter().filter(|own| own.may_have(group.ip())).find_map(|own| own.server_port(group.port()))
+        self.servers.iter().filter(|own| own.may_have_address(group.ip())).find_map(|own| own.server_port(group.port()))
     }
 
     /// The groups' ports that lead to a server's address and port.
     fn group_ports(&self, server: SocketAddr) -> impl Iterator<Item = u16> {
-        let at_address = self.servers.iter().filter(move |own| own.may_have(server.ip()));
+        let at_address = self.servers.iter().filter(move |own| own.may_have_address(server.ip()));
         at_address.filter_map(move |own| own.group_port(server.port()))
     }
 
@@ -126,7 +132,7 @@ impl PortTranslation {
         if self.group_ports(SocketAddr::new(group.ip(), server_port)).count() < 2 {
             return;
         }
-        if self.visitors.len() >= GENERATION {
+        if self.visitors.len() >= MAX_VISITORS {
             self.earlier_visitors = std::mem::take(&mut self.visitors);
         }
         self.visitors.insert(visit, group.port());

@@ -13,6 +13,10 @@
 //! Each port has an ordinary socket, so no port of another program can be taken, and the machine's firewall applies.
 //! TCP connections end at the groups' members, not here: the raw socket gets the segments, and a filter keeps them from
 //! the listener.
+//!
+//! A *group* is an anycast address with ports, which servers, its *members*, share. The *service* is the address to
+//! which dmux's clients tunnel their packets, each behind a header called the *shim*. The *relay* is the agent's loop,
+//! and the *map* its description of the network. A *site* is a gateway's machine.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -40,7 +44,7 @@ use super::map::{Map, Ports};
 use super::port_question::PortState;
 use super::sockets::{bind, send, tune};
 
-/// The port of clients and routers that have not joined.
+/// The port for clients and routers that run without an agent, and so have no tunnel to this machine.
 const SERVICE_PORT: PortId = PortId { protocol: UDP, number: DMUX_PORT };
 /// Offset of the destination port in a TCP header.
 const DESTINATION_PORT_AT: u32 = 2;
@@ -71,7 +75,7 @@ enum Port {
 
 /// The switch's addresses for which the machine's address stands.
 #[derive(Debug, Default)]
-struct InnerAddresses {
+struct SwitchAddresses {
     /// Gets the packets of clients.
     service: Option<IpAddr>,
     /// Gets the packets to the groups' ports.
@@ -80,7 +84,7 @@ struct InnerAddresses {
     gateway: Option<IpAddr>,
 }
 
-impl InnerAddresses {
+impl SwitchAddresses {
     fn of(map: &Map, local: IpAddr) -> Self {
         if local.is_ipv4() {
             return Self {
@@ -89,6 +93,7 @@ impl InnerAddresses {
                 gateway: map.site(map.own).map(|own| own.gateway.into()),
             };
         }
+        // The IPv6 addresses have fixed places in the gateways' prefix.
         let Some((_, prefix)) = map.ipv6 else { return Self::default() };
         Self {
             service: Some(prefix.nth(twin::SERVICE).into()),
@@ -119,8 +124,8 @@ struct Selection {
 }
 
 impl Selection {
-    /// A group that does not fit stays closed as a whole. The open groups come first, and then the small ones, so that a
-    /// new range closes no other port.
+    /// A group that does not fit stays closed as a whole. The open groups come first, and then the small ones, so that
+    /// a new range closes no other port.
     fn of(groups: &[Ports], is_open: impl Fn(PortId) -> bool) -> Self {
         let id_of = |group: &Ports, number| PortId { protocol: group.protocol, number };
         let numbers_of = |group: &Ports| group.first.port()..=group.last;
@@ -147,7 +152,7 @@ impl Selection {
 pub(super) struct PublicPorts {
     /// The machine's address.
     pub local: IpAddr,
-    inner: InnerAddresses,
+    switch: SwitchAddresses,
     /// Sends and receives the segments of all TCP ports.
     raw: AsyncFd<Socket>,
     ports: BTreeMap<PortId, Port>,
@@ -226,7 +231,7 @@ impl PublicPorts {
         let raw = unsafe { AsyncFd::register(raw) }.map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Self {
             local,
-            inner: InnerAddresses::default(),
+            switch: SwitchAddresses::default(),
             raw,
             ports: BTreeMap::new(),
             last_read: SERVICE_PORT,
@@ -237,7 +242,7 @@ impl PublicPorts {
 
     /// Opens the ports of new groups, and closes those of removed groups.
     pub fn set_map(&mut self, map: &Map, kept: &mut KeptListeners) -> io::Result<()> {
-        self.inner = InnerAddresses::of(map, self.local);
+        self.switch = SwitchAddresses::of(map, self.local);
 
         let Selection { wanted, left_out } = Selection::of(&map.public_groups, |id| self.ports.contains_key(&id));
         self.left_out = left_out;
@@ -304,13 +309,13 @@ impl PublicPorts {
     }
 
     /// Adds the next TCP segment, as packets for the switch. Ready if it is worth calling again.
-    pub fn poll_tcp(&mut self, cx: &mut Context<'_>, room: &mut [u8], batch: &mut Batch) -> Poll<()> {
+    pub fn poll_tcp(&mut self, cx: &mut Context<'_>, buffer: &mut [u8], batch: &mut Batch) -> Poll<()> {
         let Ok(mut ready) = ready!(self.raw.poll_read_ready(cx)) else { return Poll::Pending };
-        let received = ready.try_io(|raw| Ok(recvfrom(raw.get_ref(), &mut *room, RecvFlags::empty())?));
+        let received = ready.try_io(|raw| Ok(recvfrom(raw.get_ref(), &mut *buffer, RecvFlags::empty())?));
         let Ok(Ok((length, _, Some(from)))) = received else { return Poll::Ready(()) };
         let Ok(from) = SocketAddr::try_from(from) else { return Poll::Ready(()) };
 
-        if let Err(reason) = self.add_segment(from.ip(), &room[..length], batch) {
+        if let Err(reason) = self.add_segment(from.ip(), &buffer[..length], batch) {
             batch.dropped.push(reason);
         }
         Poll::Ready(())
@@ -330,27 +335,28 @@ impl PublicPorts {
             &self.scratch
         };
 
-        ip.destination = self.inner.groups.ok_or(DropReason::NoRoute)?;
+        ip.destination = self.switch.groups.ok_or(DropReason::NoRoute)?;
         batch.push_segment(ip, verified_segment(packet)?)
     }
 
     /// Adds the next datagram, as a packet for the switch. The ports take turns. Ready if it is worth calling again.
+    /// `takes_clients` is false while this site is drained or its switch is silent.
     pub fn poll_udp(
         &mut self,
         cx: &mut Context<'_>,
         takes_clients: bool,
-        room: &mut [u8],
+        buffer: &mut [u8],
         batch: &mut Batch,
     ) -> Poll<()> {
         let later = self.ports.range((Bound::Excluded(self.last_read), Bound::Unbounded));
         for (&id, port) in later.chain(self.ports.range(..=self.last_read)) {
             let Port::Udp(socket) = port else { continue };
-            let mut room = ReadBuf::new(room);
-            let Poll::Ready(received) = socket.poll_recv_from(cx, &mut room) else { continue };
+            let mut buffer = ReadBuf::new(buffer);
+            let Poll::Ready(received) = socket.poll_recv_from(cx, &mut buffer) else { continue };
             let Ok(from) = received else { return Poll::Ready(()) };
             self.last_read = id;
 
-            if let Err(reason) = self.on_datagram(id, socket, from, room.filled(), takes_clients, batch) {
+            if let Err(reason) = self.on_datagram(id, socket, from, buffer.filled(), takes_clients, batch) {
                 batch.dropped.push(reason);
             }
             return Poll::Ready(());
@@ -358,7 +364,8 @@ impl PublicPorts {
         Poll::Pending
     }
 
-    /// Answers a probe or a question about a port. Adds any other datagram to the batch.
+    /// Answers a probe or a question about a port. Adds any other datagram to the batch. A site that does not take
+    /// clients at present leaves probes unanswered, so that their senders choose another site.
     fn on_datagram(
         &self,
         id: PortId,
@@ -382,7 +389,7 @@ impl PublicPorts {
             return Ok(());
         }
 
-        let to = self.inner.for_datagram(id, payload)?;
+        let to = self.switch.for_datagram(id, payload)?;
         batch.push_datagram(from, to, payload)
     }
 
@@ -394,11 +401,11 @@ impl PublicPorts {
         }
     }
 
-    /// The port from which a packet may leave the machine's address.
-    pub fn port_of(&self, packet: &Packet<'_>) -> Result<PortId, DropReason> {
+    /// Checks that a packet may leave from the machine's address. Returns the port from which it leaves.
+    pub fn check_sending_port(&self, packet: &Packet<'_>) -> Result<PortId, DropReason> {
         let id = PortId { protocol: packet.flow.protocol, number: packet.flow.source.port() };
         let to = packet.flow.destination;
-        let is_public = id == SERVICE_PORT || self.inner.groups == Some(packet.flow.source.ip());
+        let is_public = id == SERVICE_PORT || self.switch.groups == Some(packet.flow.source.ip());
         if !is_public || packet.is_fragment {
             return Err(DropReason::NoPublicPort);
         }
@@ -412,7 +419,7 @@ impl PublicPorts {
     /// Sends a packet from the machine's address, if it is from one of these ports.
     pub fn send(&mut self, packet: &Packet<'_>) -> Result<(), DropReason> {
         let to = packet.flow.destination;
-        match self.ports.get(&self.port_of(packet)?) {
+        match self.ports.get(&self.check_sending_port(packet)?) {
             Some(Port::Udp(socket)) => {
                 let (_, payload) = Udp::parse_header(packet.payload)?;
                 send(socket, to, payload);

@@ -9,6 +9,10 @@
 //!
 //! Only a *site*, the machine of a gateway, has the two hops on the right. *Visitors* are the hosts outside the
 //! network. The *map* lists the machines, and changes while the loop runs.
+//!
+//! The *cable* is a TAP interface that the gateway's switch uses as a port. A site *with one address* has no address
+//! for its switch, so visitors come to *public ports* at the machine's own. A *member* is a server in an anycast group.
+//! *Probes* are the messages by which agents measure their tunnels. *Large segments* are TCP segments above the MSS.
 
 use std::future::{pending, poll_fn};
 use std::io;
@@ -31,7 +35,7 @@ use super::cable::{AGENT_MAC, CABLE, Cable};
 use super::core::{Action, Core, Hop, Probe, Verdict};
 use super::device::InnerDevice;
 use super::drops::DropReason;
-use super::guard::Guard;
+use super::guard::SourceGuard;
 use super::kept_listeners::KeptListeners;
 use super::kernel_forwarding::KernelForwarding;
 use super::large_segments;
@@ -41,12 +45,13 @@ use super::port_translation::PortTranslation;
 use super::public_ports::PublicPorts;
 use super::sockets::BUFFER;
 use super::status::RelayStatus;
-use super::tunnels::{Received, Tunnels};
+use super::tunnels::{ANY_PORT, Received, Tunnels};
 
 /// Datagrams that are read from the tunnels before the other sources get their turn: a few full batches of one stream.
 const MAX_DATAGRAMS: usize = 4 * BATCH;
 
-/// Passes a machine's packets until the sender of the maps is dropped. `flow_addresses` are those of a site's gateway.
+/// Passes a machine's packets until the sender of the maps is dropped. At a site, `flow_addresses` are the further
+/// addresses from which its switch sends to members.
 pub async fn run_relay(
     key: &SigningKey,
     flow_addresses: Option<Ipv4Prefix>,
@@ -65,19 +70,21 @@ pub struct Relay {
     core: Core,
     kernel: InnerDevice,
     /// The firewall rules against forged inner addresses.
-    guard: Guard,
+    guard: SourceGuard,
+    /// For servers that listen at another port than their group's.
     translation: PortTranslation,
     tunnels: Tunnels,
     /// Only at a site.
     cable: Option<Cable>,
     /// Only at a site with one address: the ports of each address family.
     public: Vec<PublicPorts>,
+    /// The listeners of the public TCP ports that systemd holds across restarts.
     kept: KeptListeners,
     /// Whether the kernel can send the segments to visitors, which is faster than a raw socket.
     forwarding: KernelForwarding,
     /// Whether the cable is the switch's only port. Only then may segments on it exceed the MSS, because all return
     /// here.
-    is_only_port: bool,
+    cable_is_only_port: bool,
     /// The parts of one large segment.
     parts: Batch,
     scratch: Vec<u8>,
@@ -94,7 +101,7 @@ impl Relay {
     fn open_with(key: &SigningKey, directions: Directions, kept: KeptListeners) -> io::Result<Self> {
         let mut relay = Self {
             kernel: InnerDevice::create(directions.map.own)?,
-            guard: Guard::default(),
+            guard: SourceGuard::default(),
             translation: PortTranslation::default(),
             tunnels: Tunnels::open(key)?,
             core: Core::new(directions.map.clone()),
@@ -102,20 +109,20 @@ impl Relay {
             public: Vec::new(),
             kept,
             forwarding: KernelForwarding::default(),
-            is_only_port: false,
+            cable_is_only_port: false,
             parts: Batch::default(),
             scratch: Vec::new(),
             started: Instant::now(),
         };
         relay.core.instance = rand::random();
-        relay.follow(directions)?;
+        relay.apply_directions(directions)?;
         Ok(relay)
     }
 
     /// Adapts the core, the tunnels, the devices and the ports to a new map.
-    fn follow(&mut self, directions: Directions) -> io::Result<()> {
+    fn apply_directions(&mut self, directions: Directions) -> io::Result<()> {
         let Directions { map, over_ipv6, own_ports, is_only_port, tests } = directions;
-        self.is_only_port = is_only_port;
+        self.cable_is_only_port = is_only_port;
         self.translation.set_servers(own_ports.as_ref().map_or(&[], |ports| &ports.servers));
         self.core.set_map(map);
         self.core.order_tests(tests);
@@ -155,7 +162,7 @@ impl Relay {
 
     fn update_guard(&mut self) -> io::Result<()> {
         let router_ports = self.core.own_ports.as_ref().map_or(&[][..], |ports| &ports.routers);
-        self.guard.follow(self.core.map(), router_ports)
+        self.guard.update(self.core.map(), router_ports)
     }
 
     /// Runs until the sender of the maps is dropped. Each round does what is due, writes what the last round has
@@ -189,18 +196,18 @@ impl Relay {
             }
 
             // Another port of the switch could not carry large segments.
-            from_public.keeps_large_segments = self.is_only_port;
+            from_public.keeps_large_segments = self.cable_is_only_port;
 
             // Sockets that are always ready would keep the runtime from looking at the others.
             tokio::task::coop::consume_budget().await;
             tokio::select! {
                 () = poll_fn(|cx| poll_public(cx, &mut self.public, &self.core, &mut received, &mut from_public)) => {
-                    self.pass_batch(Hop::Public, &mut from_public);
+                    self.forward_batch(Hop::Public, &mut from_public);
                 }
                 result = self.kernel.device.receive(|packet| batch.push(packet)) => {
                     result?;
                     self.read_rest_of_kernel(&mut batch)?;
-                    self.pass_batch(Hop::Kernel, &mut batch);
+                    self.forward_batch(Hop::Kernel, &mut batch);
                 }
                 first = self.tunnels.socket.receive_from(&mut datagram) => {
                     let (from, range) = first?;
@@ -211,7 +218,7 @@ impl Relay {
                 changed = maps.changed() => {
                     let Ok(()) = changed else { return Ok(()) };
                     let directions = maps.borrow().clone().into();
-                    self.follow(directions)?;
+                    self.apply_directions(directions)?;
                 }
             }
         }
@@ -235,8 +242,11 @@ impl Relay {
         let now = self.started.elapsed();
         for count in 1.. {
             match self.tunnels.receive(now, from, &buffer[..length], decrypted) {
-                Ok(Received::Packet { machine, packet }) => self.pass(now, Hop::Tunnel(machine), packet),
-                Ok(Received::Nothing) => {}
+                Ok(Received::Packet { machine, packet }) => {
+                    self.forward_or_count_drop(now, Hop::Tunnel(machine), packet);
+                }
+                Ok(Received::NoPacket) => {}
+                // The sender is not known, so the drop counts against no machine's tunnel.
                 Err(reason) => self.core.on_drop(now, Hop::Public, reason),
             }
 
@@ -255,20 +265,19 @@ impl Relay {
         if frames > 0 {
             self.core.on_switch_frame(self.started.elapsed());
         }
-        self.pass_batch(Hop::Switch, batch);
+        self.forward_batch(Hop::Switch, batch);
         Ok(())
     }
 
-    fn pass_batch(&mut self, from: Hop, batch: &mut Batch) {
+    fn forward_batch(&mut self, from: Hop, batch: &mut Batch) {
         let now = self.started.elapsed();
-        batch.drain(|packet| self.pass(now, from, packet));
+        batch.drain(|packet| self.forward_or_count_drop(now, from, packet));
         for reason in batch.dropped.drain(..) {
             self.core.on_drop(now, from, reason);
         }
     }
 
-    /// Forwards a packet, or counts its drop.
-    fn pass(&mut self, now: Duration, from: Hop, bytes: &mut [u8]) {
+    fn forward_or_count_drop(&mut self, now: Duration, from: Hop, bytes: &mut [u8]) {
         if let Err(reason) = self.forward(now, from, bytes) {
             tracing::debug!(?from, ?reason, flow = ?Packet::parse(bytes).map(|packet| packet.flow), "a packet is dropped");
             self.core.on_drop(now, from, reason);
@@ -281,12 +290,13 @@ impl Relay {
             self.translation.translate_outbound(bytes);
         }
         let mut packet = Packet::parse(bytes)?;
+        // No machine has the spare address. The relay uses it for packets that the kernel is to route back to it.
         if from == Hop::Kernel && packet.flow.destination.ip() == SPARE_ADDRESS {
-            if self.forwarding.takes(now, &packet) {
+            if self.forwarding.note_if_test_packet(now, &packet) {
                 return Ok(());
             }
             // It answers a visit from this machine itself, whose source `unwrap_for_kernel` has replaced.
-            let uplink = self.kernel.uplink.ok_or(DropReason::NoRoute)?;
+            let uplink = self.kernel.uplink_address.ok_or(DropReason::NoRoute)?;
             if !packet.is_ipv4_segment() {
                 return Err(DropReason::NoRoute);
             }
@@ -307,7 +317,7 @@ impl Relay {
         }
 
         // Large segments exist only between the public ports and the switch, and are cut when they leave that way.
-        let may_be_large = self.is_only_port && matches!(from, Hop::Public | Hop::Switch);
+        let may_be_large = self.cable_is_only_port && matches!(from, Hop::Public | Hop::Switch);
         let needs_usual_size = matches!(to, Hop::Tunnel(_) | Hop::Kernel);
         if may_be_large && needs_usual_size && large_segments::is_large(&packet) {
             return self.deliver_in_parts(now, from, to, bytes);
@@ -340,7 +350,7 @@ impl Relay {
 
     fn deliver_to_kernel(&mut self, bytes: &mut [u8]) -> Result<(), DropReason> {
         // This is decided by the group's port, which the translation may replace.
-        let can_unwrap = self.kernel.takes_unwrapped(&Packet::parse(bytes)?);
+        let can_unwrap = self.kernel.can_take_unwrapped(&Packet::parse(bytes)?);
         self.translation.translate_inbound(bytes);
 
         if can_unwrap {
@@ -365,7 +375,7 @@ impl Relay {
         let kernel_can_forward = packet.is_ipv4_segment() && self.forwarding.has_passed(now);
         if kernel_can_forward && let IpAddr::V4(local) = ports.local {
             // The kernel would send from any port, so the port is checked here.
-            ports.port_of(&packet)?;
+            ports.check_sending_port(&packet)?;
             return self.forward_to_visitor(local, bytes);
         }
         ports.send(&packet)
@@ -388,7 +398,7 @@ impl Relay {
     fn unwrap_for_kernel(&mut self, tunnel: &mut [u8]) -> Result<(), DropReason> {
         let segment = &mut tunnel[IPV4_LEN..];
         // A server without a NAT sees its own address when it visits its group, and its kernel would drop that packet.
-        if Some(Ipv4::parse(segment)?.header.src) == self.kernel.uplink {
+        if Some(Ipv4::parse(segment)?.header.src) == self.kernel.uplink_address {
             rewrite_segment(segment, &mut self.scratch, |header| header.src = SPARE_ADDRESS)?;
         }
         self.kernel.device.send(segment);
@@ -398,7 +408,7 @@ impl Relay {
     /// Has the kernel forward a segment from the machine's address. The device coalesces it with its neighbours.
     fn forward_to_visitor(&mut self, local: Ipv4Addr, segment: &mut [u8]) -> Result<(), DropReason> {
         rewrite_segment(segment, &mut self.scratch, |header| {
-            // Hops may fragment it, because their errors would not reach the server.
+            // Routers on the way may fragment it, because their errors would not reach the server.
             let new = Ipv4::new(local, header.dst, header.protocol);
             *header = Ipv4 { identification: header.identification, dont_fragment: false, ..new };
         })?;
@@ -437,14 +447,14 @@ impl Relay {
             // A probe without a session stays unanswered, which is its result.
             Action::Probe { machine, probe } => _ = self.send_probe(machine, probe),
             Action::Dial { machine, outer } => self.tunnels.dial(now, machine, outer),
-            Action::Keepalive(mut packet) => self.pass(now, Hop::Kernel, &mut packet),
+            Action::Keepalive(mut packet) => self.forward_or_count_drop(now, Hop::Kernel, &mut packet),
             Action::AskSwitch(gateway) => {
                 if let Some(cable) = &mut self.cable {
                     cable.send_frame(&Arp::request(AGENT_MAC, self.core.map().own, gateway).frame());
                 }
             }
             Action::ChangePort => {
-                if let Err(error) = self.tunnels.bind(0) {
+                if let Err(error) = self.tunnels.bind(ANY_PORT) {
                     tracing::debug!(%error, "the tunnels keep their port");
                 }
             }
@@ -469,8 +479,8 @@ impl Relay {
         let map = self.core.map();
         if map.has_one_address()
             && let Some(local) = map.local
-            && self.forwarding.is_due(now)
-            && let Ok(packet) = KernelForwarding::packet(local)
+            && self.forwarding.start_test_if_due(now)
+            && let Ok(packet) = KernelForwarding::test_packet(local)
         {
             self.kernel.device.send(&packet);
         }
@@ -507,14 +517,14 @@ fn poll_public(
     cx: &mut Context<'_>,
     public: &mut [PublicPorts],
     core: &Core,
-    room: &mut [u8],
+    buffer: &mut [u8],
     batch: &mut Batch,
 ) -> Poll<()> {
     let mut result = Poll::Pending;
     for ports in public {
         for _ in 0..BATCH {
-            let tcp = ports.poll_tcp(cx, room, batch);
-            let udp = ports.poll_udp(cx, core.takes_clients(), room, batch);
+            let tcp = ports.poll_tcp(cx, buffer, batch);
+            let udp = ports.poll_udp(cx, core.takes_clients(), buffer, batch);
             if tcp.is_pending() && udp.is_pending() {
                 break;
             }

@@ -4,6 +4,9 @@
 //! for each other machine of the map, known by its *inner* address. It has a [`Session`] while that machine is heard.
 //! Datagrams travel between *outer* addresses. Machines *dial* the sites (the gateways' machines), which learn a
 //! machine's outer address from its data.
+//!
+//! The *relay* is the agent's loop, and the *map* its list of the network's machines. *Probes* are packets inside a
+//! tunnel, by which the agents measure it. A packet that exceeds the tunnel's MTU travels in *parts*.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -30,12 +33,15 @@ use super::parts::{self, Arrival, Reassembly};
 use super::sockets::{BUFFER, enlarge_buffers};
 use super::status::TunnelStatus;
 
+/// For [`Tunnels::bind`]: the kernel chooses the port.
+pub(super) const ANY_PORT: u16 = 0;
 /// Handshake messages in a second beyond which sources need cookies.
 const HANDSHAKES_WITHOUT_COOKIE: u64 = 400;
 /// Interval between handshakes with a silent site, which may have restarted. Only the last two can be answered, so
 /// twice this is the longest round trip at which a tunnel opens.
 const HANDSHAKE_EVERY: Duration = Duration::from_millis(1_250);
-/// Silence after which a machine's session is dropped: three probes. A machine whose clock has gone back is accepted then.
+/// Silence after which a machine's session is dropped: three probes. A machine whose clock has gone back is accepted
+/// then.
 const FORGET_AFTER: Duration = Duration::from_secs(35);
 /// The header and the authentication tag of a data message.
 const DATA_OVERHEAD: usize = 32;
@@ -46,7 +52,7 @@ struct Session {
     /// The outer addresses, once the other side has proved its own.
     outer: Option<Path>,
     /// The time of the last data, or of the start of the session.
-    heard: Duration,
+    last_heard: Duration,
     next_handshake: Duration,
     reassembly: Reassembly,
 }
@@ -68,7 +74,7 @@ pub(super) enum Received<'a> {
     /// An IPv4 packet from the machine with this inner address.
     Packet { machine: Ipv4Addr, packet: &'a mut [u8] },
     /// A message of WireGuard itself, or a part of a packet. It has been handled.
-    Nothing,
+    NoPacket,
 }
 
 /// The tunnels to the machines of the map, which share one socket.
@@ -81,16 +87,16 @@ pub(super) struct Tunnels {
     public: PublicKey,
     limiter: Arc<RateLimiter>,
     /// By the machines' inner addresses.
-    all: BTreeMap<Ipv4Addr, Tunnel>,
+    by_machine: BTreeMap<Ipv4Addr, Tunnel>,
     by_key: HashMap<PublicKey, Ipv4Addr>,
     /// A buffer for boringtun's own messages.
-    out: Vec<u8>,
+    scratch: Vec<u8>,
     /// The identification of the last packet that was sent in parts.
     last_split: u16,
 }
 
 /// Queues the datagram that boringtun wants to send, if there is one and its address is known.
-fn send_result(outbox: &mut Outbox, to: Option<Path>, result: &TunnResult<'_>) {
+fn queue_result(outbox: &mut Outbox, to: Option<Path>, result: &TunnResult<'_>) {
     if let (Some(to), TunnResult::WriteToNetwork(bytes)) = (to, result) {
         outbox.push(to, bytes);
     }
@@ -105,8 +111,8 @@ fn open_socket(port: u16) -> io::Result<BatchedUdp> {
 }
 
 impl Tunnel {
-    /// The keys and the address of a session that can carry a packet of this length, which is counted.
-    fn carry(&mut self, length: usize) -> Result<(&mut Tunn, Path), DropReason> {
+    /// The keys and the outer address of the session, if its handshake is complete. Counts `length` bytes as sent.
+    fn count_and_get_session(&mut self, length: usize) -> Result<(&mut Tunn, Path), DropReason> {
         let Some(Session { noise, outer: Some(outer), .. }) = &mut self.session else {
             return Err(DropReason::NoSession);
         };
@@ -132,20 +138,20 @@ impl Tunnels {
         let public = PublicKey::from(&secret);
         let limiter = Arc::new(RateLimiter::new(&public, HANDSHAKES_WITHOUT_COOKIE));
         Ok(Self {
-            socket: open_socket(0)?,
+            socket: open_socket(ANY_PORT)?,
             is_dialled: false,
             outbox: Outbox::default(),
             secret,
             public,
             limiter,
-            all: BTreeMap::new(),
+            by_machine: BTreeMap::new(),
             by_key: HashMap::new(),
-            out: vec![0; BUFFER],
+            scratch: vec![0; BUFFER],
             last_split: 0,
         })
     }
 
-    /// Moves to another UDP port; 0 is any.
+    /// Moves to another UDP port. Only a site takes [`AGENT_PORT`].
     pub fn bind(&mut self, port: u16) -> io::Result<()> {
         self.socket = open_socket(port)?;
         self.is_dialled = port == AGENT_PORT;
@@ -154,11 +160,11 @@ impl Tunnels {
 
     /// Ends the sessions of machines that the map no longer has, and admits new machines.
     pub fn set_map(&mut self, map: &Map) {
-        self.all
+        self.by_machine
             .retain(|machine, tunnel| map.peers.get(machine).is_some_and(|peer| peer.public_key == tunnel.public_key));
 
         for (machine, peer) in &map.peers {
-            if *machine == map.own || self.all.contains_key(machine) {
+            if *machine == map.own || self.by_machine.contains_key(machine) {
                 continue;
             }
             let Ok(key) = VerifyingKey::from_bytes(&peer.public_key) else { continue };
@@ -171,20 +177,20 @@ impl Tunnels {
                 bytes_from: 0,
                 bytes_to: 0,
             };
-            self.all.insert(*machine, tunnel);
+            self.by_machine.insert(*machine, tunnel);
         }
-        self.by_key = self.all.iter().map(|(machine, tunnel)| (tunnel.key, *machine)).collect();
+        self.by_key = self.by_machine.iter().map(|(machine, tunnel)| (tunnel.key, *machine)).collect();
     }
 
     /// Gives a machine the state for a handshake, unless it has that.
     fn prepare_session(&mut self, now: Duration, machine: Ipv4Addr) {
-        let Some(tunnel @ Tunnel { session: None, .. }) = self.all.get_mut(&machine) else { return };
+        let Some(tunnel @ Tunnel { session: None, .. }) = self.by_machine.get_mut(&machine) else { return };
         let noise =
             Tunn::new(self.secret.clone(), tunnel.key, None, None, index_of(machine), Some(self.limiter.clone()));
         tunnel.session = Some(Session {
             noise: Box::new(noise),
             outer: None,
-            heard: now,
+            last_heard: now,
             next_handshake: now,
             reassembly: Reassembly::default(),
         });
@@ -193,19 +199,22 @@ impl Tunnels {
     /// Starts a handshake with a site that does not answer, if one is due.
     pub fn dial(&mut self, now: Duration, machine: Ipv4Addr, outer: IpAddr) {
         self.prepare_session(now, machine);
-        let Some(Tunnel { session: Some(session), .. }) = self.all.get_mut(&machine) else { return };
+        let Some(Tunnel { session: Some(session), .. }) = self.by_machine.get_mut(&machine) else { return };
         if now < session.next_handshake {
             return;
         }
 
         session.next_handshake = now + HANDSHAKE_EVERY;
         session.outer = Some(SocketAddr::from((outer, AGENT_PORT)).into());
-        send_result(&mut self.outbox, session.outer, &session.noise.format_handshake_initiation(&mut self.out, true));
+        let force_resend = true;
+        let initiation = session.noise.format_handshake_initiation(&mut self.scratch, force_resend);
+        queue_result(&mut self.outbox, session.outer, &initiation);
     }
 
     /// Encrypts a packet, and sends it at the next [`flush`](Self::flush). It is split if it exceeds the tunnel's MTU.
     pub fn send(&mut self, machine: Ipv4Addr, packet: &[u8], mtu: Option<u16>) -> Result<(), DropReason> {
-        let (noise, to) = self.all.get_mut(&machine).ok_or(DropReason::NoSession)?.carry(packet.len())?;
+        let tunnel = self.by_machine.get_mut(&machine).ok_or(DropReason::NoSession)?;
+        let (noise, to) = tunnel.count_and_get_session(packet.len())?;
         match mtu {
             Some(mtu) if packet.len() > mtu.into() => {
                 self.last_split = self.last_split.wrapping_add(1);
@@ -220,8 +229,9 @@ impl Tunnels {
 
     /// Sends a probe of the MTU, which arrives whole or not at all.
     pub fn send_unfragmented(&mut self, machine: Ipv4Addr, packet: &[u8]) -> Result<(), DropReason> {
-        let (noise, to) = self.all.get_mut(&machine).ok_or(DropReason::NoSession)?.carry(packet.len())?;
-        if let TunnResult::WriteToNetwork(datagram) = noise.encapsulate(packet, &mut self.out) {
+        let tunnel = self.by_machine.get_mut(&machine).ok_or(DropReason::NoSession)?;
+        let (noise, to) = tunnel.count_and_get_session(packet.len())?;
+        if let TunnResult::WriteToNetwork(datagram) = noise.encapsulate(packet, &mut self.scratch) {
             // A probe that exceeds the interface's MTU stays unanswered, which is its result.
             let _ = self.socket.send_probe(to, datagram);
         }
@@ -233,22 +243,22 @@ impl Tunnels {
         self.outbox.flush(&self.socket).await;
     }
 
-    /// Authenticates a datagram, and decrypts its packet into `room`.
+    /// Authenticates a datagram, and decrypts its packet into `decrypted`.
     pub fn receive<'a>(
         &mut self,
         now: Duration,
         arrival: Path,
         datagram: &[u8],
-        room: &'a mut [u8],
+        decrypted: &'a mut [u8],
     ) -> Result<Received<'a>, DropReason> {
         let arrival = arrival.to_canonical();
         let from = arrival.remote;
-        // A site with several addresses must answer from the one that was dialled, because NATs and firewalls drop all else.
-        // Other machines leave their source to the kernel, so that it follows a change of network.
+        // A site with several addresses must answer from the one that was dialled, because NATs and firewalls drop all
+        // else. Other machines leave their source to the kernel, so that it follows a change of network.
         let back = if self.is_dialled { arrival } else { from.into() };
 
         let machine = self.claimed_sender(now, back, datagram)?;
-        let Some(Tunnel { session: Some(session), holder, bytes_from, .. }) = self.all.get_mut(&machine) else {
+        let Some(Tunnel { session: Some(session), holder, bytes_from, .. }) = self.by_machine.get_mut(&machine) else {
             return Err(DropReason::Unauthenticated);
         };
         if !holder.admits(now, from) {
@@ -258,37 +268,38 @@ impl Tunnels {
             return Err(DropReason::SecondMachine);
         }
 
-        let result = session.noise.decapsulate(Some(from.ip()), datagram, room);
-        send_result(&mut self.outbox, Some(back), &result);
+        let result = session.noise.decapsulate(Some(from.ip()), datagram, decrypted);
+        queue_result(&mut self.outbox, Some(back), &result);
         let mut length = match result {
             TunnResult::WriteToTunnelV4(packet, _) => packet.len(),
             TunnResult::WriteToTunnelV6(..) => return Err(DropReason::NoRoute),
-            TunnResult::Done | TunnResult::WriteToNetwork(_) => return Ok(Received::Nothing),
+            TunnResult::Done | TunnResult::WriteToNetwork(_) => return Ok(Received::NoPacket),
             TunnResult::Err(_) => return Err(DropReason::Unauthenticated),
         };
 
         // Only data moves a session, because a handshake can be replayed.
         session.outer = Some(back);
-        session.heard = now;
+        session.last_heard = now;
         *bytes_from += length as u64;
 
-        match session.reassembly.add(&room[..length])? {
+        match session.reassembly.add(&decrypted[..length])? {
             Arrival::NoPart => {}
-            Arrival::Incomplete => return Ok(Received::Nothing),
+            Arrival::Incomplete => return Ok(Received::NoPacket),
             // Tunnels carry only IPv4, whole or in parts.
             Arrival::Whole(packet) if is_ipv6(&packet) => return Err(DropReason::NoRoute),
             Arrival::Whole(packet) => {
                 length = packet.len();
-                room[..length].copy_from_slice(&packet);
+                decrypted[..length].copy_from_slice(&packet);
             }
         }
-        Ok(Received::Packet { machine, packet: &mut room[..length] })
+        Ok(Received::Packet { machine, packet: &mut decrypted[..length] })
     }
 
-    /// Notes the instance in the probe that [`receive`](Self::receive) has just returned.
+    /// Notes the *instance*, the random number of the other agent's run, in the probe that [`receive`](Self::receive)
+    /// has just returned.
     pub fn on_instance(&mut self, now: Duration, machine: Ipv4Addr, instance: u64) {
         if let Some(Tunnel { session: Some(Session { outer: Some(outer), .. }), holder, .. }) =
-            self.all.get_mut(&machine)
+            self.by_machine.get_mut(&machine)
         {
             holder.on_probe(now, instance, outer.remote);
         }
@@ -296,10 +307,10 @@ impl Tunnels {
 
     /// The machine that a datagram names. That machine's session then verifies the datagram.
     fn claimed_sender(&mut self, now: Duration, from: Path, datagram: &[u8]) -> Result<Ipv4Addr, DropReason> {
-        let message = match self.limiter.verify_packet(Some(from.remote.ip()), datagram, &mut self.out) {
+        let message = match self.limiter.verify_packet(Some(from.remote.ip()), datagram, &mut self.scratch) {
             Ok(message) => message,
             Err(cookie) => {
-                send_result(&mut self.outbox, Some(from), &cookie);
+                queue_result(&mut self.outbox, Some(from), &cookie);
                 return Err(DropReason::Unauthenticated);
             }
         };
@@ -323,10 +334,10 @@ impl Tunnels {
     /// To be called every second.
     pub fn tick(&mut self, now: Duration) {
         self.limiter.reset_count();
-        for Tunnel { session, .. } in self.all.values_mut() {
-            session.take_if(|session| now >= session.heard + FORGET_AFTER);
+        for Tunnel { session, .. } in self.by_machine.values_mut() {
+            session.take_if(|session| now >= session.last_heard + FORGET_AFTER);
             if let Some(session) = session {
-                send_result(&mut self.outbox, session.outer, &session.noise.update_timers(&mut self.out));
+                queue_result(&mut self.outbox, session.outer, &session.noise.update_timers(&mut self.scratch));
             }
         }
     }
@@ -334,7 +345,7 @@ impl Tunnels {
     /// The tunnels that have had a session.
     pub fn status(&self, now: Duration, mtu: impl Fn(Ipv4Addr) -> Option<u16>) -> Vec<TunnelStatus> {
         let mut used = Vec::new();
-        for (&machine, tunnel) in self.all.iter().filter(|(_, tunnel)| tunnel.bytes_from > 0) {
+        for (&machine, tunnel) in self.by_machine.iter().filter(|(_, tunnel)| tunnel.bytes_from > 0) {
             let path = tunnel.session.as_ref().and_then(|session| session.outer);
             used.push(TunnelStatus {
                 machine,

@@ -1,6 +1,6 @@
 //! The flows that the agent has seen, by which it knows an answer from an unsolicited packet.
 //!
-//! The core notes each permitted packet here, and looks up the reverse flow of later ones. The table has two
+//! The agent's core notes each permitted packet here, and looks up the reverse flow of later ones. The table has two
 //! generations: when the new one is full, it replaces the old one. So it stays bounded without a scan for old entries.
 
 use std::collections::HashMap;
@@ -23,7 +23,8 @@ struct Entry {
     last_packet: Duration,
 }
 
-/// A bounded table of flows, each with its *entrance*: the inner address of the machine through which it has come.
+/// A bounded table of flows, each with its *entrance*: the machine at which it has entered the network, and through
+/// which its answers must leave. That machine is named by its address inside the tunnels.
 #[derive(Debug, Default)]
 pub(super) struct Flows {
     new: HashMap<Flow, Entry>,
@@ -34,7 +35,7 @@ impl Flows {
     /// Notes a packet that may be answered.
     pub fn on_request(&mut self, now: Duration, packet: &Packet<'_>, entrance: Ipv4Addr) {
         let invites_answers = match packet.content {
-            // Any host responds to a stray segment with a reset, which must not make that host a visitor.
+            // Any host responds to a stray segment with a reset, which must not open the way to that host.
             Content::Tcp(header) => !header.has(Tcp::RST),
             Content::Udp | Content::Other => true,
             Content::IcmpError(_) | Content::Tunnel | Content::LaterFragment => false,

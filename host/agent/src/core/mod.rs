@@ -14,7 +14,8 @@
 //! The *relay* is the agent's loop. It passes packets between *hops*: this machine's kernel, the tunnels to other
 //! machines, and at a site also the gateway's switch and the public ports. The *map* lists the network's machines. It
 //! is *disputed* while a site that answers has another list of sites. A *direct member* is a server that has its
-//! group's address itself, and to which a switch tunnels the visitors' packets.
+//! group's address itself, and to which a switch tunnels the visitors' packets. *Probes* are requests and answers
+//! between agents, inside their tunnels. The *shim* is dmux's header in the datagrams of clients.
 
 mod flows;
 mod mtus;
@@ -67,7 +68,7 @@ const LOW_RATE_OF_ALL: u32 = 5000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Forward(Hop),
-    /// It was a probe from the agent with this instance. A request gets an answer.
+    /// It was a probe. `instance` is the random number of its sender's run. A request gets an answer.
     Probe {
         machine: Ipv4Addr,
         instance: Option<u64>,
@@ -108,8 +109,9 @@ struct Client {
 /// The state of the relay.
 pub(super) struct Core {
     map: Map,
-    /// As in [`Directions`](super::map::Directions).
+    /// The sites that this machine reaches over IPv6: their outer addresses, by their inner ones.
     pub over_ipv6: BTreeMap<Ipv4Addr, Ipv6Addr>,
+    /// The ports at which this machine's servers and routers take packets from switches. `None`: all ports.
     pub own_ports: Option<OwnPorts>,
     /// The further addresses from which this site's switch sends to members.
     pub flow_addresses: Option<Ipv4Prefix>,
@@ -136,7 +138,7 @@ pub(super) struct Core {
     next_arp: Duration,
     next_upkeep: Duration,
     /// When the tunnels take another port, unless a site answers before.
-    next_port: Duration,
+    next_port_change: Duration,
 }
 
 impl Core {
@@ -164,7 +166,7 @@ impl Core {
             was_map_disputed: false,
             next_arp: Duration::ZERO,
             next_upkeep: Duration::ZERO,
-            next_port: NEW_PORT_AFTER,
+            next_port_change: NEW_PORT_AFTER,
         }
     }
 
@@ -183,7 +185,7 @@ impl Core {
 
     /// The next tick sends what is new in the orders for tests of the public ports.
     pub fn order_tests(&mut self, orders: TestOrders) {
-        self.port_tests.follow(&self.map, orders);
+        self.port_tests.set_orders(&self.map, orders);
     }
 
     /// Decides about a received packet. The caller passes an error on to [`on_drop`](Self::on_drop).
@@ -201,7 +203,7 @@ impl Core {
         }
         for hop in [from, to] {
             if let Hop::Tunnel(machine) = hop {
-                self.sites.on_traffic(machine);
+                self.sites.probe_often(machine);
                 self.mtus.on_traffic(now, machine, packet.payload.len());
             }
         }
@@ -209,7 +211,7 @@ impl Core {
     }
 
     fn on_probe(&mut self, now: Duration, machine: Ipv4Addr, probe: Probe) -> Verdict {
-        // A site that was silent answers again, perhaps over another path.
+        // A site that was silent answers again, perhaps over another path, so its MTU is measured anew.
         if probe.is_answer && !self.sites.answers(now, machine) {
             self.mtus.restart(now, machine);
         }
@@ -237,7 +239,7 @@ impl Core {
         }
     }
 
-    /// The next hop of a packet that may pass.
+    /// Routes a packet and applies the policy. Returns the next hop if it may pass. An answer keeps its flow alive.
     fn admit(&mut self, now: Duration, from: Hop, packet: &Packet<'_>) -> Result<Hop, DropReason> {
         let map = &self.map;
         let destination = packet.flow.destination.ip();
@@ -250,8 +252,8 @@ impl Core {
         let flows = if destination == map.own { &mut self.own_flows } else { &mut self.visits };
         let entrance = answer.answered_flow().and_then(|flow| flows.entrance(now, flow));
 
-        // The nearest site may take no registrations. The registrar is the nearest one that does.
-        let nearest = if destination == map.registration { self.sites.registrar } else { self.sites.nearest };
+        // The nearest site may take no registrations, which then go to the nearest one that does.
+        let nearest = if destination == map.registration { self.sites.registration_site } else { self.sites.nearest };
         let to = Route { map, from, nearest, entrance }.next_hop(destination)?;
 
         // A machine does not judge its own packets. Its site must do that anyway, and can tell the operator.
@@ -281,7 +283,8 @@ impl Core {
                 self.own_flows.on_request(now, packet, own);
                 self.note_client(packet);
             }
-            // A direct member joins from its group's address, and the answer goes to the same port of its inner address.
+            // A direct member joins from its group's address, and the answer goes to the same port of its inner
+            // address.
             Hop::Kernel if packet.content == Content::Udp && packet.flow.destination.port() == DMUX_PORT => {
                 let source = SocketAddr::from((own, packet.flow.source.port()));
                 self.own_flows.on_request(now, &Packet { flow: Flow { source, ..packet.flow }, ..*packet }, own);
@@ -297,10 +300,12 @@ impl Core {
         let Some(visit) = packet.tunnelled() else { return };
         let Some(site) = site_of_gateway(&self.map, packet.flow.source.ip()) else { return };
 
-        // A switch offers the segment of an unknown connection to other switches, with an odd *mark* in the tunnel's
-        // header. With an even one, a switch only hands it back (p4src/arch/v1model/second_chance.p4).
-        let [mark, _] = packet.identification.to_be_bytes();
-        if mark != 0 && mark.is_multiple_of(2) {
+        // A switch offers the segment of a connection that it does not know to the other switches in turn. It counts
+        // these steps in the upper byte of the tunnel's IPv4 identification: odd on the way to another switch, and even
+        // when that switch hands the segment back (p4src/arch/v1model/second_chance.p4). Other tunnels have 0 there.
+        let [step, _] = packet.identification.to_be_bytes();
+        let is_handed_back = step != 0 && step.is_multiple_of(2);
+        if is_handed_back {
             return;
         }
 
@@ -309,6 +314,7 @@ impl Core {
         self.visits.on_request(now, &visit, entrance);
     }
 
+    /// Remembers the client that has sent this packet, if one has, for a keepalive after a change of the nearest site.
     fn note_client(&mut self, packet: &Packet<'_>) {
         let service = SocketAddr::from((self.map.service, DMUX_PORT));
         if packet.content != Content::Udp || packet.flow.destination != service {
@@ -352,14 +358,14 @@ impl Core {
         let mut actions = Vec::new();
 
         // If this tick is late, the delay does not count as the others' silence.
-        self.sites.woke(now, self.next_tick);
+        self.sites.excuse_own_delay(now, self.next_tick);
         self.switch.woke(now, self.next_tick);
 
         let before = self.sites.nearest;
-        let forwards = self.has_switch_answered && self.switch.verdict(now) == Life::Alive;
-        self.sites.choose(now, &self.map, forwards);
-        let has_moved = self.sites.nearest != before;
-        if has_moved {
+        let own_switch_answers = self.has_switch_answered && self.switch.verdict(now) == Life::Alive;
+        self.sites.choose_nearest(now, &self.map, own_switch_answers);
+        let has_new_nearest = self.sites.nearest != before;
+        if has_new_nearest {
             self.send_keepalives(&mut actions);
         }
         let has_new_mtu = self.settle_mtus(now);
@@ -376,14 +382,14 @@ impl Core {
 
         // A site keeps its port, because the other machines know it.
         if own_site.is_some() || self.site_in_use(now).is_some() {
-            self.next_port = now + NEW_PORT_AFTER;
-        } else if now >= self.next_port {
-            self.next_port = now + NEW_PORT_AFTER;
+            self.next_port_change = now + NEW_PORT_AFTER;
+        } else if now >= self.next_port_change {
+            self.next_port_change = now + NEW_PORT_AFTER;
             actions.push(Action::ChangePort);
         }
 
         let is_disputed = self.sites.is_map_disputed(now);
-        let has_news = has_moved || has_new_mtu || is_disputed != self.was_map_disputed;
+        let has_news = has_new_nearest || has_new_mtu || is_disputed != self.was_map_disputed;
         self.was_map_disputed = is_disputed;
         if has_news || now >= self.next_upkeep {
             self.next_upkeep = now + UPKEEP_EVERY;
@@ -409,7 +415,7 @@ impl Core {
         let changed = self.mtus.settle(now);
         for site in &changed {
             // The next probe reports the MTU to the site, so it should come soon.
-            self.sites.on_traffic(*site);
+            self.sites.probe_often(*site);
         }
         !changed.is_empty()
     }
@@ -425,7 +431,7 @@ impl Core {
             actions.push(Action::Probe { machine, probe: self.with_sender(machine, probe) });
         }
 
-        for (machine, probe) in self.sites.requests(now, &self.map) {
+        for (machine, probe) in self.sites.take_due_requests(now, &self.map) {
             actions.push(Action::Probe { machine, probe: self.with_sender(machine, probe) });
             if let Some(outer) = self.outer_address(machine)
                 && !self.sites.answers(now, machine)
@@ -445,7 +451,8 @@ impl Core {
 
     /// When to call [`tick`](Self::tick) at the latest.
     pub fn deadline(&self) -> Duration {
-        let deadline = self.sites.due().into_iter().chain(self.mtus.due()).fold(self.next_upkeep, Duration::min);
+        let deadline =
+            self.sites.next_probe_at().into_iter().chain(self.mtus.due()).fold(self.next_upkeep, Duration::min);
         if self.map.is_site(self.map.own) { deadline.min(self.next_arp) } else { deadline }
     }
 

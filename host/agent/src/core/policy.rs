@@ -1,7 +1,20 @@
 //! Who may send what to whom: the table in docs/reference/security.md, as the function [`Crossing::decide`].
 //!
-//! A site applies it to every packet. Each other machine applies it again to what it receives, so that it does not depend
-//! on its site. The IPv6 packets of clients are only UDP payload here; their router filters them (`--internet-only`).
+//! A site applies it to every packet. Each other machine applies it again to what it receives, so that it does not
+//! depend on its site. The IPv6 packets of clients are only UDP payload here; their router filters them
+//! (`--internet-only`).
+//!
+//! | term | meaning |
+//! | --- | --- |
+//! | site | a gateway's machine, which has a switch and forwards for the others |
+//! | inner address | a machine's address inside the tunnels; the *map* lists the machines by it |
+//! | hop | where a packet comes from or goes: this machine's kernel, a tunnel, the switch, or a site's public ports |
+//! | group, member, visitor | an anycast address with ports; one of its servers; one of its clients |
+//! | direct member | it has the group's address itself, and a switch wraps the visitors' packets in IPv4 for it |
+//! | client, router | a client sends to the service address, and a switch passes its packets to a router |
+//!
+//! The decision has two steps: the source address must belong to the sender, and the pair of [`Party`]s must be
+//! allowed.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
@@ -16,7 +29,8 @@ use crate::drops::DropReason;
 use crate::map::{Map, OwnPorts, Peer};
 
 /// The UDP ports between routers: those of IPv6, multicast and i3, and a range for the applications of other protocols.
-/// The ports at which routers take packets from gateways are not among them, because a router could pose as a client there.
+/// The ports at which routers take packets from gateways are not among them, because a router could pose as a client
+/// there.
 const ROUTER_PORTS: [RangeInclusive<u16>; 2] = [51_701..=51_703, 51_760..=51_779];
 
 /// IPv4 addresses of no host on the internet (RFC 6890).
@@ -108,14 +122,15 @@ impl Crossing<'_> {
             (Gateway, Machine(_)) => self.only_as_answer(packet),
             (Gateway, Gateway | Service | Outside) => Ok(Permit::Always),
 
-            // Routers reach each other's dmux ports. A site with an uplink can also have hand-made routers as neighbours.
+            // Routers reach each other's dmux ports. A site with an uplink can also have routers without an agent as
+            // neighbours.
             (Machine(sender), Machine(receiver)) if sender.router && receiver.router => self.only_to_router_port(),
             (Machine(sender), Outside) if sender.router && sender.site => self.only_to_router_port(),
             (Outside, Machine(Roles { router: true, site: true, .. })) if self.is_to_router_port() => {
                 Ok(Permit::Always)
             }
 
-            // Any hop may report a low MTU to a member or a router.
+            // Any router of the internet may report a low MTU to a member or a router.
             (Outside, Machine(Roles { member: true, .. } | Roles { router: true, .. })) if packet.is_icmp_error() => {
                 Ok(Permit::Always)
             }
@@ -157,6 +172,7 @@ impl Crossing<'_> {
         }
     }
 
+    /// Whether the packet's source is the address and a port of a group that this machine may serve.
     fn is_from_group_of(&self, member: Option<&Peer>) -> bool {
         let Some(member) = member else { return false };
         let flow = self.packet.flow;
@@ -165,7 +181,7 @@ impl Crossing<'_> {
         // A direct member joins from the group's address and any port, which tests the path of its answers.
         let is_to_gateway = self.party(flow.destination.ip()) == Party::Gateway;
         let is_join = is_to_gateway && flow.protocol == UDP && flow.destination.port() == DMUX_PORT;
-        groups.any(|group| is_join || group.can_send(self.packet))
+        groups.any(|group| is_join || group.can_be_origin_of(self.packet))
     }
 
     fn party(&self, address: IpAddr) -> Party {
@@ -227,7 +243,8 @@ impl Crossing<'_> {
             Content::Tunnel => {
                 self.packet.tunnelled().map_or(self.packet.is_fragment, |visit| self.is_to_own_group(&visit))
             }
-            // The kernel discards it unless the first fragment has passed. One of TCP could change that fragment's port.
+            // The kernel discards it unless the first fragment has passed. One of TCP could change that fragment's
+            // port.
             Content::LaterFragment => matches!(flow.protocol, UDP | IPV4_IN_IPV4 | IPV6_IN_IPV4),
             Content::IcmpError(_) | Content::Other => flow.protocol == ICMP,
         }
@@ -237,7 +254,7 @@ impl Crossing<'_> {
     fn is_to_own_group(&self, visit: &Packet<'_>) -> bool {
         let to = visit.flow.destination;
         let servers = self.own_ports.iter().flat_map(|ports| &ports.servers);
-        let mut at_address = servers.filter(|own| own.is_direct && own.may_have(to.ip()));
+        let mut at_address = servers.filter(|own| own.is_direct && own.may_have_address(to.ip()));
         match visit.content {
             Content::Tcp(_) | Content::Udp => {
                 at_address.any(|own| own.group.protocol == visit.flow.protocol && own.server_port(to.port()).is_some())
@@ -257,14 +274,16 @@ impl Crossing<'_> {
         }
     }
 
-    /// As [`only_as_answer`](Self::only_as_answer), but the receiver's other ports get no segment of an unknown connection.
+    /// As [`only_as_answer`](Self::only_as_answer), but the receiver's other ports get no segment of an unknown
+    /// connection.
     fn only_as_known_answer(&self) -> Result<Permit, DropReason> {
         if self.is_answer || self.to != Hop::Kernel { Ok(Permit::Always) } else { Err(DropReason::NotGranted) }
     }
 
+    /// Permits a packet that answers a known flow, or that another agent checks.
     fn only_as_answer(&self, packet: &Packet<'_>) -> Result<Permit, DropReason> {
-        // An answer is checked where a member hands it in, and where it leaves the tunnels. An agent in between need not
-        // have seen the request.
+        // An answer is checked where a member hands it in, and where it leaves the tunnels. An agent in between need
+        // not have seen the request.
         let is_checked_here = self.untrusted_sender().is_some() || matches!(self.to, Hop::Kernel | Hop::Public);
         if self.is_answer || !is_checked_here {
             return Ok(Permit::Always);
@@ -281,7 +300,7 @@ impl Crossing<'_> {
     fn only_as_ipv6_answer(&self) -> Result<Permit, DropReason> {
         let answer = self.packet.tunnelled().ok_or(DropReason::Malformed)?;
         if let Some(member) = self.untrusted_sender()
-            && !member.groups.iter().any(|group| group.can_send(&answer))
+            && !member.groups.iter().any(|group| group.can_be_origin_of(&answer))
         {
             return Err(DropReason::ForgedSource);
         }

@@ -1,5 +1,9 @@
-//! Carries the tests of public ports between servers and sites, in probes. A server's agent visits its ports from outside,
-//! which no site can do.
+//! Carries the tests of public ports between servers and sites. A *site*, a gateway's machine, opens the ports of
+//! anycast groups at its public address. A server's agent visits its group's ports from outside, which no site can do.
+//!
+//! The messages travel in *probes*, which agents exchange inside their tunnels. The rest of the agent runs the tests,
+//! and tells this module by its *orders* what to send. The *map* lists the machines, and the groups that each was
+//! *granted*.
 //!
 //! ```text
 //!   site ── "test now", when an operator asks for the status ──▶ server
@@ -39,6 +43,7 @@ struct Subject {
 
 #[derive(Debug, Default)]
 struct LastTest {
+    /// Consecutive tests without an answer.
     misses: u32,
     at: Duration,
 }
@@ -46,14 +51,14 @@ struct LastTest {
 /// A site's request that a server has not answered yet.
 #[derive(Debug, Default)]
 struct OpenRequest {
-    sent: u32,
-    next: Duration,
+    times_sent: u32,
+    next_send: Duration,
 }
 
 impl OpenRequest {
     fn is_silent(&self) -> bool {
         // The last one may still be under way.
-        self.sent > SILENT_AFTER
+        self.times_sent > SILENT_AFTER
     }
 }
 
@@ -86,11 +91,12 @@ impl PortTests {
     }
 
     /// Takes the agent's orders. A count that has changed makes requests or results due.
-    pub fn follow(&mut self, map: &Map, orders: TestOrders) {
+    pub fn set_orders(&mut self, map: &Map, orders: TestOrders) {
+        // Only a site with one address has public ports.
         if orders.requests != self.orders.requests && map.has_one_address() {
             for &machine in map.peers.keys() {
                 if machine != map.own && public_groups(map, machine).next().is_some() {
-                    self.open_requests.entry(machine).or_default().next = Duration::ZERO;
+                    self.open_requests.entry(machine).or_default().next_send = Duration::ZERO;
                 }
             }
         }
@@ -122,16 +128,17 @@ impl PortTests {
         }
     }
 
-    /// The messages to send now, each with its receiver. The relay's upkeep calls this often enough.
+    /// The messages to send now, each with its receiver. They then count as sent. The core calls this at least
+    /// once a second, so it needs no deadline of its own.
     pub fn take_due(&mut self, now: Duration) -> Vec<(Ipv4Addr, TestMessage)> {
         let mut due = Vec::new();
         for (site, test) in self.unsent_results.drain(..) {
             due.push((site, TestMessage::Result(test)));
         }
         for (&server, request) in &mut self.open_requests {
-            if now >= request.next {
-                request.sent = request.sent.saturating_add(1);
-                request.next = now + if request.is_silent() { SILENT_REPEAT_AFTER } else { REPEAT_AFTER };
+            if now >= request.next_send {
+                request.times_sent = request.times_sent.saturating_add(1);
+                request.next_send = now + if request.is_silent() { SILENT_REPEAT_AFTER } else { REPEAT_AFTER };
                 due.push((server, TestMessage::Request));
             }
         }

@@ -8,7 +8,9 @@
 //!                      │ instance (8) │ MTU (2) │ padding, or the result of a test: IP protocol (1) │ port (2) │ answered (1)
 //! ```
 //!
-//! An agent of 0.1.1 omits the second line, and ignores it.
+//! The *digest* is a hash of the list of sites. The *instance* is a random number for each run of an agent. A *test* is
+//! a server's attempt to reach a site's public port from outside. An agent of release 0.1.1 omits the second line, and
+//! ignores it.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -27,7 +29,8 @@ pub(super) const PROBE_PROTOCOL: u8 = 253;
 const ANSWER: u8 = 1;
 const FORWARDS: u8 = 2;
 const UNDRAINED: u8 = 4;
-const CONTROLLED: u8 = 8;
+const HAS_CONTROLLER: u8 = 8;
+/// A probe of the MTU: it is padded, and its answer has the same length.
 const ECHO: u8 = 16;
 const TEST_REQUEST: u8 = 32;
 const TEST_RESULT: u8 = 64;
@@ -39,6 +42,7 @@ const SENDER_LEN: usize = 10;
 pub(super) struct Health {
     /// Its switch answers.
     pub forwards: bool,
+    /// No operator has told clients to prefer other sites.
     pub is_undrained: bool,
     /// Its controller answers.
     pub has_controller: bool,
@@ -76,7 +80,7 @@ impl Sender {
 pub(crate) struct Probe {
     pub(super) is_answer: bool,
     pub(super) health: Health,
-    /// By the clock of the machine that has asked.
+    /// The time of the request, by the clock of the machine that has asked. The answer repeats it.
     pub(super) requested_at: Duration,
     /// A hash of the sender's list of sites.
     pub(super) digest: u64,
@@ -98,7 +102,7 @@ impl Probe {
             health: Health {
                 forwards: flags & FORWARDS != 0,
                 is_undrained: flags & UNDRAINED != 0,
-                has_controller: flags & CONTROLLED != 0,
+                has_controller: flags & HAS_CONTROLLER != 0,
             },
             requested_at: Duration::from_micros(u64::from_be_bytes(*requested_us)),
             digest: u64::from_be_bytes(*digest),
@@ -113,7 +117,7 @@ impl Probe {
         let flags = flag(ANSWER, self.is_answer)
             | flag(FORWARDS, self.health.forwards)
             | flag(UNDRAINED, self.health.is_undrained)
-            | flag(CONTROLLED, self.health.has_controller)
+            | flag(HAS_CONTROLLER, self.health.has_controller)
             | flag(ECHO, self.echo_length.is_some())
             | flag(TEST_REQUEST, self.test == Some(TestMessage::Request))
             | flag(TEST_RESULT, matches!(self.test, Some(TestMessage::Result(_))));

@@ -2,6 +2,17 @@
 //!
 //! The core asks this for each packet. A *site* is a gateway's machine: it has a switch, and forwards for others. Any
 //! other machine only exchanges its own packets with the sites. A *visitor* is a host outside the network.
+//!
+//! Machines are named by their *inner* addresses, those inside the tunnels. The rows are tried from the top:
+//!
+//! | IPv4 destination | next hop |
+//! | --- | --- |
+//! | this machine | its kernel |
+//! | a site's switch, or another known machine | this site's switch, or the tunnel to that machine |
+//! | any other, if this machine is no site | the site through which the visitor has come, or else the nearest |
+//! | an unknown inner address | none |
+//! | the gateways' anycast prefix | this site's switch; for this machine's programs, that of the nearest site |
+//! | outside | the site through which the visitor has come, or else this site's public ports or switch |
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -15,6 +26,7 @@ use crate::map::Map;
 pub(crate) enum Hop {
     /// The programs of this machine.
     Kernel,
+    /// The gateway's switch, if this machine is a site.
     Switch,
     /// The ports at the machine's public address.
     Public,
@@ -35,7 +47,8 @@ pub(super) struct Route<'a> {
     pub from: Hop,
     /// The site for a packet that any site can take.
     pub nearest: Option<Ipv4Addr>,
-    /// For an answer: the site through which the visitor has come. Only that site has the address that the visitor used.
+    /// For an answer: the site through which the visitor has come. Only that site has the address that the visitor
+    /// used.
     pub entrance: Option<Ipv4Addr>,
 }
 
@@ -71,7 +84,7 @@ impl Route<'_> {
             return Ok(Hop::Tunnel(destination));
         }
 
-        // An entrance may have been removed since.
+        // The visitor's site may have been removed from the map since.
         let entrance = self.entrance.filter(|site| *site != map.own && map.is_site(*site));
         let Some(own_site) = own_site else {
             return entrance.or(self.nearest).map(Hop::Tunnel).ok_or(DropReason::NoRoute);
@@ -81,7 +94,7 @@ impl Route<'_> {
             return Err(DropReason::NoRoute);
         }
         if map.prefix.contains(destination) {
-            // The site's own programs use another site while this one is drained or its switch is down.
+            // The site's own programs use another site while an operator has drained this one, or its switch is down.
             return match (self.from, self.nearest) {
                 (Hop::Kernel, Some(nearest)) => Ok(self.switch_of(nearest)),
                 _ => Ok(Hop::Switch),
@@ -91,6 +104,7 @@ impl Route<'_> {
         // The destination is outside. What another site has sent here leaves here, so that no packet loops.
         match entrance {
             Some(site) if !self.from.is_site(map) => Ok(Hop::Tunnel(site)),
+            // The switch of such a site has no uplink of its own.
             _ if own_site.has_one_address => Ok(Hop::Public),
             _ => Ok(Hop::Switch),
         }

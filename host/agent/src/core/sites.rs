@@ -1,7 +1,12 @@
-//! Which sites answer their probes, and which is the nearest. Sites are named by the inner addresses of their machines.
+//! Which *sites*, the gateways' machines, answer their probes, and which is the nearest. A site is named by its address
+//! inside the tunnels.
 //!
-//! A site is a gateway's machine. The core passes in the probes, and sends those that are due. Each probe also has a
-//! *digest*, a hash of its sender's list of sites, by which a machine learns that its map may be outdated.
+//! A *probe* is a request that the other agent answers at once, with its [`Health`]. The agent's core passes in the
+//! received probes, and sends those that are due. From the round trips, this module chooses one site for this machine's
+//! packets, and one for its registrations. A site that an operator has *drained* is chosen only if no other forwards.
+//!
+//! The *map* is this machine's list of the network's machines. Each probe has a *digest*, a hash of the sites in its
+//! sender's map. While a site's digest differs, the map is *disputed*: it may be outdated.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -25,6 +30,13 @@ struct OtherSite {
     disagrees: bool,
 }
 
+impl OtherSite {
+    fn answers(&self, now: Duration) -> bool {
+        // The distance is the round trip, which a silent site does not have.
+        self.probes.distance(now).is_some()
+    }
+}
+
 /// The sites, as this machine sees them.
 #[derive(Debug, Default)]
 pub(super) struct Sites {
@@ -34,7 +46,7 @@ pub(super) struct Sites {
     /// The site for clients. It stays while no site answers.
     pub nearest: Option<Ipv4Addr>,
     /// The nearest site that also takes registrations.
-    pub registrar: Option<Ipv4Addr>,
+    pub registration_site: Option<Ipv4Addr>,
     /// The digest of this machine's map.
     digest: u64,
     /// The rounds of probes by which this site still tells all machines of a new list.
@@ -71,14 +83,14 @@ impl Sites {
         }
     }
 
-    /// Whether any site that answers has another list of sites. The agreement of one site does not outweigh that, because
-    /// a revoked site would always agree.
+    /// Whether any site that answers has another list of sites. The agreement of one site does not outweigh that,
+    /// because a site that has been removed from the network would always agree with the old map.
     pub fn is_map_disputed(&self, now: Duration) -> bool {
-        self.others.values().any(|site| site.disagrees && site.probes.distance(now).is_some())
+        self.others.values().any(|site| site.disagrees && site.answers(now))
     }
 
     /// Makes the probes of a site frequent, so that its failure is noticed soon.
-    pub fn on_traffic(&mut self, machine: Ipv4Addr) {
+    pub fn probe_often(&mut self, machine: Ipv4Addr) {
         if let Some(site) = self.others.get_mut(&machine) {
             site.probes.is_used = true;
         }
@@ -91,22 +103,22 @@ impl Sites {
         }
     }
 
-    /// See [`Probes::woke`].
-    pub fn woke(&mut self, now: Duration, due: Duration) {
+    /// Notes that the caller, who wanted to run at `due`, runs only now. That delay does not count as silence of the
+    /// sites.
+    pub fn excuse_own_delay(&mut self, now: Duration, due: Duration) {
         self.others.values_mut().for_each(|site| site.probes.woke(now, due));
     }
 
     /// Whether a machine is another site that answers its probes.
     pub fn answers(&self, now: Duration, machine: Ipv4Addr) -> bool {
-        self.others.get(&machine).is_some_and(|site| site.probes.distance(now).is_some())
+        self.others.get(&machine).is_some_and(|site| site.answers(now))
     }
 
-    /// The time of the next probe.
-    pub fn due(&self) -> Option<Duration> {
+    pub fn next_probe_at(&self) -> Option<Duration> {
         self.others.values().map(|site| site.probes.due()).min()
     }
 
-    /// Returns the answer if the probe is a request.
+    /// Takes a received probe. Returns the answer if it is a request.
     pub fn on_probe(&mut self, now: Duration, from: Ipv4Addr, probe: Probe) -> Option<Probe> {
         // The map of a site without its controller may be the outdated one.
         if let Some(site) = self.others.get_mut(&from)
@@ -121,7 +133,7 @@ impl Sites {
         if let Some(site) = self.others.get_mut(&from) {
             site.probes.on_answer(now, now.saturating_sub(probe.requested_at));
             site.health = probe.health;
-            // A site that has just started will soon forward.
+            // A site that has just started will soon forward, so it is probed often.
             if !probe.health.forwards {
                 site.probes.is_used = true;
             }
@@ -129,16 +141,17 @@ impl Sites {
         None
     }
 
-    /// Updates `nearest` and `registrar`. `forwards`: this site's switch answers.
-    pub fn choose(&mut self, now: Duration, map: &Map, forwards: bool) {
+    /// Updates `own_health`, `nearest` and `registration_site`.
+    pub fn choose_nearest(&mut self, now: Duration, map: &Map, own_switch_answers: bool) {
         let is_undrained = map.site(map.own).is_some_and(|own| !own.is_drained);
-        self.own_health = Health { forwards, is_undrained, has_controller: map.has_controller };
+        self.own_health = Health { forwards: own_switch_answers, is_undrained, has_controller: map.has_controller };
 
         // A drained site is better than none.
         let undrained = self.best(now, map, self.nearest, Health::takes_clients);
         let any = self.best(now, map, self.nearest, |health| health.forwards);
         self.nearest = undrained.or(any).or(self.nearest);
-        self.registrar = self.best(now, map, self.registrar, Health::takes_registrations).or(self.nearest);
+        self.registration_site =
+            self.best(now, map, self.registration_site, Health::takes_registrations).or(self.nearest);
     }
 
     /// The nearest site whose health `fits`. This machine comes first, and the `present` choice stays unless it is
@@ -156,8 +169,8 @@ impl Sites {
         Probe { requested_at: now, digest: self.digest, ..Probe::default() }
     }
 
-    /// The probes that are due, each with its receiver.
-    pub fn requests(&mut self, now: Duration, map: &Map) -> Vec<(Ipv4Addr, Probe)> {
+    /// The probes that are due, each with its receiver. They then count as sent.
+    pub fn take_due_requests(&mut self, now: Duration, map: &Map) -> Vec<(Ipv4Addr, Probe)> {
         let request = self.request(now);
         let mut due = Vec::new();
         for (machine, site) in &mut self.others {
@@ -166,8 +179,8 @@ impl Sites {
             }
         }
 
-        // After a change of the sites, a site probes all machines. An idle machine would learn of the change only at its
-        // own next probe, and be lost if the only site that it knows dies before that.
+        // After a change of the sites, a site probes all machines. An idle machine would learn of the change only at
+        // its own next probe, and be lost if the only site that it knows dies before that.
         if self.notices_left > 0 && now >= self.next_notice {
             self.notices_left -= 1;
             self.next_notice = now + NOTICE_EVERY;

@@ -1,7 +1,8 @@
-//! Finds the owner's rules that dmux's rules make void. Pure.
+//! Finds the administrator's rules that dmux's rules make void. Pure.
 //!
-//! A firewall that denies by default may open a server's port only for some sources, as `ufw allow from OFFICE to any port
-//! 80` does. dmux's rules stand before the default, so the visitors of that server's group pass from any address.
+//! A firewall that denies by default may open a server's port only for some sources, as `ufw allow from OFFICE to any
+//! port 80` does. dmux's rules stand before the default, so the clients that reach the server through dmux pass from
+//! any address. The agent reports such an *allow list* to the administrator.
 
 use dmux_nftables::foreign::{Effect, ForeignRule};
 
@@ -9,9 +10,10 @@ use dmux_nftables::foreign::{Effect, ForeignRule};
 pub(super) fn has_allow_list(rules: &[ForeignRule], protocol: u8, port: u16) -> bool {
     let mut has_list = false;
     for rule in rules.iter().filter(|rule| rule.selector.names_port(protocol, port)) {
-        match (&rule.effect, rule.selector.names_sender) {
+        let is_for_certain_senders = rule.selector.names_sender;
+        match (&rule.effect, is_for_certain_senders) {
             (Effect::Accept, true) => has_list = true,
-            // The owner's decision about all other visitors comes before dmux's rules.
+            // The administrator's decision about all other sources comes before dmux's rules.
             (Effect::Accept | Effect::Deny | Effect::DenySome | Effect::Enter(_), false) => return false,
             _ => {}
         }

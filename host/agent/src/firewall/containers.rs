@@ -1,11 +1,13 @@
-//! Sends the answers of containers with published ports back into the tunnels.
+//! Sends the answers of containers with published ports back into the agent's tunnels.
 //!
-//! A routing rule for the group's address does that for ordinary servers. A container's answer gets that address only after
-//! the kernel has chosen its route. So these rules mark the answers to all connections that have come from dmux's devices,
-//! and another routing rule selects the mark.
+//! This is for a *member*: a machine that serves an anycast group, whose clients, the *visitors*, arrive through dmux's
+//! devices. The answers of an ordinary server have the group's address as their source, by which a routing rule leads
+//! them back. A container's answer gets that address only after the kernel has chosen its route. So these rules set a
+//! firewall mark on the answers to all connections that have come from dmux's devices, and another routing rule selects
+//! that mark.
 //!
-//! A *visitor*, a client of the group, may have an address in the container's own network, as a container on the
-//! gateway does. The container would look for it on its bridge, so that visitor gets the bridge's address instead.
+//! A visitor may have an address in the container's own network, as a container on the gateway does. The container
+//! would look for it on its bridge, so a NAT gives that visitor the bridge's address instead.
 
 use std::io;
 use std::net::IpAddr;
@@ -19,7 +21,8 @@ use dmux_wire::internal::INNER_PREFIX;
 
 /// The start of the names of both tables. Each gets a random end.
 const TABLE: &str = "dmux-containers";
-/// It differs from the mark of answers, because other programs copy a connection's mark to packets of both directions.
+/// The mark on a visitor's connection in the kernel's connection tracking. It differs from the mark on the packets of
+/// answers, because other programs copy a connection's mark to packets of both directions.
 const CONNECTION_MARK: u32 = ANSWER_MARK + 1;
 /// `IP_CT_DIR_ORIGINAL` and `IP_CT_DIR_REPLY`.
 const ORIGINAL: u8 = 0;
@@ -35,14 +38,14 @@ pub(super) struct ContainerAnswers {
 
 impl ContainerAnswers {
     /// Adds, updates or removes the tables.
-    pub fn follow(&mut self, is_member: bool) -> io::Result<()> {
+    pub fn update(&mut self, is_member: bool) -> io::Result<()> {
         // The rules turn connection tracking on, which a host without containers should be spared.
         if !is_member || !may_have_containers() {
             *self = Self::default();
             return Ok(());
         }
         if self.marks.is_none() {
-            self.marks = Some(OwnedRule::chain(TABLE, Hook::Prerouting, &rules())?);
+            self.marks = Some(OwnedRule::chain(TABLE, Hook::Prerouting, &marking_rules())?);
         }
 
         let networks = local_networks()?;
@@ -80,7 +83,7 @@ fn translate_visitors_from(network: Ipv4Prefix) -> Rule {
 }
 
 /// The rules that mark the connections of visitors, and then their answers.
-fn rules() -> [Rule; 3] {
+fn marking_rules() -> [Rule; 3] {
     let mark_answer = Rule::new(&[
         Expression::Conntrack(libc::NFT_CT_MARK),
         Expression::Compare(libc::NFT_CMP_EQ, &CONNECTION_MARK.to_ne_bytes()),

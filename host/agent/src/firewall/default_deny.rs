@@ -1,7 +1,7 @@
 //! Finds the place where a firewall stops asking who sends to whom, and denies all that is left. Pure.
 //!
-//! `firewall` puts dmux's rules at that place. The search follows a packet for which the owner has made no rule,
-//! through a base chain and the chains that it jumps to:
+//! `firewall` puts dmux's rules at that place. The search follows a packet for which the administrator has made no
+//! rule, through a base chain and the chains that it jumps to:
 //!
 //! ```text
 //!   accept port 22 │ drop from a banned host │ log │ reject
@@ -27,7 +27,7 @@ pub(super) struct Place {
     pub before: Option<u64>,
 }
 
-/// What a rule does with a packet for which the owner has made no rule.
+/// What a rule does with a packet for which the administrator has made no rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Treatment {
     Nothing,
@@ -40,7 +40,8 @@ enum Treatment {
     DeniesAt(Place),
 }
 
-/// Where a base chain begins to deny by default. `None` if it accepts by default.
+/// Where a base chain begins to deny by default. `None` if it accepts by default. `drops_by_policy` is the chain's own
+/// verdict on the packets that reach its end.
 pub(super) fn default_deny(chains: &Chains, base: &str, drops_by_policy: bool) -> Option<Place> {
     let walk = walk(chains, base, 0);
     if walk.denies_at.is_some() || !drops_by_policy {
@@ -84,6 +85,7 @@ fn walk(chains: &Chains, name: &str, depth: usize) -> Walk {
 }
 
 fn treatment(chains: &Chains, rule: &ForeignRule, depth: usize) -> Treatment {
+    // A specific rule matches only certain addresses, ports, interfaces or states of connections.
     if rule.is_specific || depth > MAX_DEPTH {
         return Treatment::Selects;
     }

@@ -1,14 +1,14 @@
 //! Lets the packets of dmux's own devices pass a host's firewall: ufw, firewalld, Docker's rules, or plain nftables or
 //! iptables. The agent calls [`Firewall::follow`] every second, so its rules return after a reload of the firewall.
 //!
-//! In nftables, a packet must pass every base chain, so a table of dmux's own could accept nothing. The rules go into the
-//! firewall's own chains, just before the place where a chain denies by default (`default_deny`):
+//! In nftables, a packet must pass every base chain, so a table of dmux's own could accept nothing. The rules go into
+//! the firewall's own chains, just before the place where a chain denies by default (`default_deny`):
 //!
 //! ```text
-//!   the owner's rules, such as bans of visitors ──▶ dmux's rules (`openings`) ──▶ drop the rest
+//!   the administrator's rules, such as bans ──▶ dmux's rules (`openings`) ──▶ drop the rest
 //! ```
 //!
-//! The rules name only devices of dmux. The ports at the machine's public address stay the business of its *owner*, the
+//! The rules name only devices of dmux. The ports at the machine's public address stay the business of its
 //! administrator.
 
 mod allow_lists;
@@ -27,7 +27,8 @@ use self::default_deny::{Chains, Place, default_deny};
 pub use self::openings::Needs;
 use self::openings::{Opening, is_comment_of_dmux};
 
-/// The program that denies new connections to this machine by default.
+/// The kind of firewall that guards this machine: it denies new connections by default. `dmux` uses this to tell the
+/// administrator how to open a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Guard {
     Ufw,
@@ -100,8 +101,8 @@ pub fn has_allow_list(protocol: u8, port: u16) -> io::Result<bool> {
 /// Why dmux's packets may not pass.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FirewallFault {
-    /// A process owns this table, as firewalld does from version 2.2 on, and its rules do not name this device. The name
-    /// ends with `+` if it stands for several.
+    /// A process has locked this table, as firewalld does from version 2.2 on, and its rules do not name this device.
+    /// The name ends with `+` if it stands for several.
     Locked { table: String, device: String },
     /// The kernel has refused a request.
     Failed(String),
@@ -110,7 +111,8 @@ pub enum FirewallFault {
 /// dmux's rules in the host's firewall. Dropping it removes them.
 #[derive(Debug, Default)]
 pub struct Firewall {
-    /// The needs and the ruleset's generation for which the rules are known to be right.
+    /// The needs and the ruleset's generation for which the rules are known to be right. The kernel raises the
+    /// generation with each change of any rule.
     settled: Option<(Needs, c_int)>,
     faults: BTreeSet<FirewallFault>,
     containers: ContainerAnswers,
@@ -135,7 +137,7 @@ impl Firewall {
         }
 
         let mut faults: Vec<_> = self.faults.iter().cloned().collect();
-        if let Err(error) = self.containers.follow(needs.is_member) {
+        if let Err(error) = self.containers.update(needs.is_member) {
             faults.push(FirewallFault::Failed(error.to_string()));
         }
         faults
@@ -191,11 +193,11 @@ fn is_own(rule: &ForeignRule) -> bool {
 
 /// Where a base chain begins to deny by default, if dmux's own rules are left aside.
 fn find_default_deny(base: &Chain, chains: &Chains) -> Option<Place> {
-    let mut of_owner = chains.clone();
-    for rules in of_owner.values_mut() {
+    let mut without_own_rules = chains.clone();
+    for rules in without_own_rules.values_mut() {
         rules.retain(|rule| !is_own(rule));
     }
-    default_deny(&of_owner, &base.name, base.drops_by_policy)
+    default_deny(&without_own_rules, &base.name, base.drops_by_policy)
 }
 
 /// Makes dmux's rules in all tables those of `openings`.
@@ -234,7 +236,7 @@ fn reconcile_table(bases: &[Chain], openings: &[Opening], faults: &mut BTreeSet<
     for (name, rules) in &chains {
         let wanted = wanted.remove(name).unwrap_or_default();
         match reconcile_chain(table, name, rules, &wanted) {
-            // A process has locked the table. If its rules name a device, the owner has presumably opened it.
+            // A process has locked the table. If its rules name a device, the administrator has presumably opened it.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 for opening in wanted.openings.iter().filter(|opening| !opening.is_usually_open()) {
                     if !table.table_mentions(opening.device_prefix())? {
@@ -256,10 +258,11 @@ fn reconcile_chain(table: &Chain, name: &str, rules: &[ForeignRule], wanted: &Wa
     let new: Vec<_> = wanted.openings.iter().map(|opening| (opening.rule(), opening.comment())).collect();
     let old: Vec<_> = rules.iter().filter(|rule| is_own(rule)).map(|rule| rule.handle).collect();
 
-    // The rules are right only directly before their place, because the owner may have added a ban since.
+    // The rules are right only directly before their place, because the administrator may have added a ban since.
     let end = rules.iter().position(|rule| Some(rule.handle) == wanted.before).unwrap_or(rules.len());
-    let in_place = rules[end.saturating_sub(new.len())..end].iter().map(|rule| rule.comment.as_ref());
-    if old.len() == new.len() && in_place.eq(new.iter().map(|(_, comment)| Some(comment))) {
+    let present_comments = rules[end.saturating_sub(new.len())..end].iter().map(|rule| rule.comment.as_ref());
+    let wanted_comments = new.iter().map(|(_, comment)| Some(comment));
+    if old.len() == new.len() && present_comments.eq(wanted_comments) {
         return Ok(());
     }
 

@@ -1,10 +1,10 @@
 //! The rules that a machine needs in a firewall that denies by default. Pure.
 //!
-//! Each rule matches one of dmux's devices, whose daemon has filtered the packets already. The rules use nothing else that
-//! iptables might not understand, because ufw and Docker refuse to work with a table that has such a rule.
+//! Each rule matches one of dmux's devices, whose daemon has filtered the packets already. The rules use nothing else
+//! that iptables might not understand, because ufw and Docker refuse to work with a table that has such a rule.
 //!
 //! `DEVICE` is the agent's own, behind which the tunnels are. A *member*, a server in an anycast group, also has
-//! devices for its groups. *Visitors* are the clients of groups.
+//! devices for its groups, whose names start with `GROUP_DEVICES`. *Visitors* are the clients of groups.
 
 use std::ffi::c_int;
 
@@ -16,6 +16,7 @@ use libc::{NF_INET_FORWARD, NF_INET_LOCAL_IN, NF_INET_LOCAL_OUT};
 
 /// The end of a name that stands for all devices with its start, as in iptables.
 const WILDCARD: char = '+';
+/// The start of the comment on each of dmux's rules.
 const COMMENT: &str = "dmux: ";
 
 /// What a machine does.
@@ -36,11 +37,12 @@ enum Side {
     To,
 }
 
+/// Which of a device's packets a rule accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Packets {
     All,
-    /// The rule does not test the version. It is only left out of IPv4 tables.
-    Ipv6,
+    /// For devices on which only IPv6 needs a rule. The rule itself does not test the IP version.
+    AllUnlessInIpv4Table,
     Icmpv6,
 }
 
@@ -71,17 +73,17 @@ impl Needs {
             open(NF_INET_LOCAL_IN, Side::From, &groups, Packets::All);
             open(NF_INET_FORWARD, Side::From, &groups, Packets::All);
             // Answers over IPv4 leave by the agent's device.
-            open(NF_INET_LOCAL_OUT, Side::To, &groups, Packets::Ipv6);
+            open(NF_INET_LOCAL_OUT, Side::To, &groups, Packets::AllUnlessInIpv4Table);
         }
 
-        // For router advertisements. The owner's rules decide about connections from and to the IPv6 internet.
+        // For router advertisements. The administrator's rules decide about connections from and to the IPv6 internet.
         if let Some(device) = &self.client_device {
             open(NF_INET_LOCAL_IN, Side::From, device, Packets::Icmpv6);
             open(NF_INET_LOCAL_OUT, Side::To, device, Packets::Icmpv6);
         }
         if let Some(device) = &self.router_device {
-            open(NF_INET_FORWARD, Side::From, device, Packets::Ipv6);
-            open(NF_INET_FORWARD, Side::To, device, Packets::Ipv6);
+            open(NF_INET_FORWARD, Side::From, device, Packets::AllUnlessInIpv4Table);
+            open(NF_INET_FORWARD, Side::To, device, Packets::AllUnlessInIpv4Table);
         }
         all
     }
@@ -128,7 +130,7 @@ impl Opening {
     }
 }
 
-/// Whether a rule with this comment is an [`Opening`], and not the owner's own rule about dmux.
+/// Whether a rule with this comment is an [`Opening`], and not the administrator's own rule about dmux.
 pub(super) fn is_comment_of_dmux(comment: &str) -> bool {
     let Some((side, device)) = comment.strip_prefix(COMMENT).and_then(|rest| rest.split_once(' ')) else {
         return false;

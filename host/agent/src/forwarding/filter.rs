@@ -19,7 +19,7 @@ const BRIDGE_FILTER_SETTING: &str = "/proc/sys/net/bridge/bridge-nf-call-ip6tabl
 #[derive(Debug)]
 pub(super) struct Filter {
     device: String,
-    /// The interfaces that forward by their owner's choice (`force_forwarding`).
+    /// The interfaces that forward by the administrator's choice (`force_forwarding`).
     forced: Vec<String>,
     bridges: Vec<String>,
     owned: OwnedRule,

@@ -1,5 +1,5 @@
-//! IPv6 forwarding for the clients of a router, and for nobody else. The agent enables it, and `dmux down` undoes what a
-//! crashed agent has left.
+//! IPv6 forwarding for the clients of dmux's IPv6 router, and for nobody else. The agent enables it, and `dmux down`
+//! undoes what a crashed agent has left.
 //!
 //! Before Linux 6.17, IPv6 forwarding is on for all interfaces or for none. So a filter drops the packets of others:
 //!
@@ -8,7 +8,8 @@
 //!  restore:  turn forwarding off ──▶ remove the filter ──▶ remove the record
 //! ```
 //!
-//! After a crash at any step, the kernel does not forward without the filter, and the record has all that has changed.
+//! The *record* is a file with the kernel's former settings. After a crash at any step, the kernel does not forward
+//! without the filter, and the record has all that has changed.
 
 mod filter;
 mod record;
@@ -25,7 +26,7 @@ use self::settings::Settings;
 /// Makes the kernel forward the IPv6 packets from and to one device. Dropping it restores the kernel's settings.
 #[derive(Debug)]
 pub struct ClientForwarding {
-    /// `None` on a machine that forwards by its owner's choice.
+    /// `None` on a machine that forwards by the administrator's choice.
     change: Option<Change>,
 }
 
@@ -40,13 +41,13 @@ impl ClientForwarding {
     /// The device need not exist yet. The file `record` gets the former settings, and its directory must be writable.
     /// Requires CAP_NET_ADMIN, and Linux 5.12 with nftables. A failure turns no forwarding on.
     pub fn enable(device: &str, record: &Path) -> io::Result<Self> {
-        // After a crash, the kernel's settings are those of dmux, and the owner's are in the record.
+        // After a crash, the kernel's settings are those of dmux, and the administrator's are in the record.
         let former = match record::read(record)? {
             Some(former) => former,
             None => Settings::read()?,
         };
         if former.forwards() {
-            // A record of an earlier boot may be left, and the owner's saved ruleset may have the filter.
+            // A record of an earlier boot may be left, and the administrator's saved ruleset may have the filter.
             restore(record)?;
             filter::remove()?;
             return Ok(Self { change: None });
@@ -61,7 +62,7 @@ impl ClientForwarding {
         Ok(forwarding)
     }
 
-    /// To be called every second, so that the filter spares new bridges.
+    /// To be called every second, so that the filter also passes the frames within new bridges.
     pub fn refresh(&mut self) -> io::Result<()> {
         self.change.as_mut().map_or(Ok(()), |change| change.filter.refresh())
     }
@@ -77,8 +78,8 @@ impl Drop for ClientForwarding {
     }
 }
 
-/// Undoes the [`ClientForwarding`] of a process that has crashed. Does nothing without the file `record`, and changes no
-/// setting if the machine has rebooted since.
+/// Undoes the [`ClientForwarding`] of a process that has crashed. Does nothing without the file `record`, and changes
+/// no setting if the machine has rebooted since.
 pub fn restore(record: &Path) -> io::Result<()> {
     if !record.try_exists()? {
         return Ok(());
@@ -90,7 +91,7 @@ fn undo(former: Option<&Settings>, record: &Path) -> io::Result<()> {
     if let Some(former) = former {
         former.restore()?;
     }
-    // Also after a reboot, because the owner may have saved the filter with the machine's other rules.
+    // Also after a reboot, because the administrator may have saved the filter with the machine's other rules.
     filter::remove()?;
     record::remove(record)
 }

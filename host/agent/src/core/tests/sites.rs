@@ -89,7 +89,7 @@ fn a_revoked_site_cannot_talk_a_dispute_away() {
     let [mut berlin, mut revoked, mut laptop] = [BERLIN, PARIS, LAPTOP].map(Agent::of);
     berlin.core.set_map(without_paris(BERLIN));
     for _ in 0..30 {
-        laptop.core.sites.on_traffic(PARIS);
+        laptop.core.sites.probe_often(PARIS);
         run(&mut [&mut berlin, &mut revoked, &mut laptop], Duration::from_secs(1));
         assert!(laptop.core.status(laptop.now).is_map_disputed);
     }
