@@ -1,8 +1,9 @@
-//! The event loop of `dmux endpoint`, which carries metaframes between local programs and their metanets.
+//! The event loop of `dmux endpoint`, which carries metaframes between local applications and their metanets.
 //!
-//! A metaframe is a packet of a metanet's protocol. The endpoint has a *connection* for each metanet, which is known by
-//! its position in the configuration. A connection's *user* is the program that exchanges its metaframes by a local
-//! socket. [`Lan`] attaches to the gateway, and holds a metalink for each connection.
+//! A *metanet* is the network of one protocol, a *metaframe* a packet of that protocol, and a *metalink* the endpoint's
+//! link to a metanet, which it leases from a gateway on its LAN. The endpoint has a *connection* for each metanet,
+//! which is known by its position in the configuration. A connection's *user* is the application that exchanges its
+//! metaframes by a local socket. [`Lan`] attaches to the gateway, and holds a metalink for each connection.
 //!
 //! ```text
 //!  user ◀──▶ EndpointDaemon ◀─┬─▶ Lan ◀──▶ metalink on the access LAN
@@ -120,6 +121,7 @@ impl EndpointDaemon {
         let mut users: Vec<_> = users.into_iter().map(|user| user.map(Arc::new)).collect();
         users.resize_with(connections, || None);
 
+        // Checks find a silent metalink, so that the tunnel can take over.
         let checks = if tunnel.is_some() { Checks::WhenUnanswered } else { Checks::WithoutTunnel };
         Self {
             lan: Lan::new(core, port, checks),
@@ -214,6 +216,7 @@ impl EndpointDaemon {
             }
 
             self.lan.proceed(woken, &mut tell).await?;
+            // `Some` leaves each metaframe as it is, where other daemons encrypt it.
             self.lan.send_queued(Some).await?;
 
             if let Some((index, mac)) = self.lan.take_new_interface() {
@@ -275,7 +278,8 @@ impl EndpointDaemon {
     async fn send(&mut self, connection: usize, metaframe: &[u8], report: &mut impl FnMut(LanReport)) {
         let Some(metanet) = self.lan.metanets().nth(connection) else { return };
 
-        let needs_tunnel = self.lan.held(connection).is_none() || self.lan.is_silent(connection);
+        let has_metalink = self.lan.held(connection).is_some();
+        let needs_tunnel = !has_metalink || self.lan.is_silent(connection);
         if needs_tunnel && let Some(tunnel) = &self.tunnel {
             match tunnel.send(metanet, metaframe).await {
                 Ok(()) => {
@@ -287,8 +291,11 @@ impl EndpointDaemon {
             }
         }
 
-        let lane = Lane::of_data(metanet.protocol, metaframe, 0);
-        let Err(reason) = self.lan.enqueue(connection, metaframe, lane, 0) else { return };
+        // The lane names the metaframe's flow for the queue. This daemon adds no header and does not encrypt.
+        let data_offset = 0;
+        let growth_by_encryption = 0;
+        let lane = Lane::of_data(metanet.protocol, metaframe, data_offset);
+        let Err(reason) = self.lan.enqueue(connection, metaframe, lane, growth_by_encryption) else { return };
         self.counters[connection].dropped += 1;
         if let NotSent::TooLong { mtu } = reason
             && self.next_too_long[connection] <= self.lan.elapsed()

@@ -1,15 +1,18 @@
-//! An endpoint on an access LAN, which connects the programs of its host to metanets. `dmux-host-access` speaks to the
-//! gateway, and this crate has the two ways by which programs send and receive.
+//! An endpoint on an access LAN, which connects the applications of its host to metanets. `dmux-host-access` speaks to
+//! the gateway, and this crate has the two ways by which applications send and receive.
+//!
+//! A *metanet* is the network of one protocol, and a *metalink* the endpoint's link to it, through a gateway on the
+//! LAN.
 //!
 //! ```text
-//!  a program's UDP socket ──▶ EndpointDaemon ──▶ metalink, or the tunnel while there is none
-//!  a socket of a metanet ───▶ the kernel, as `sockets` sets it up ──▶ metalink
+//!  an application's UDP socket ──▶ EndpointDaemon ──▶ metalink, or the tunnel while there is none
+//!  a socket of a metanet ────────▶ the kernel, as `sockets` sets it up ──▶ metalink
 //! ```
 //!
 //! | module | content |
 //! | --- | --- |
-//! | `daemon` | the event loop of `dmux endpoint`: the access LAN, the tunnel, and the programs' UDP sockets |
-//! | [`sockets`] | the service that gives programs sockets of a metanet's protocol |
+//! | `daemon` | the event loop of `dmux endpoint`: the access LAN, the tunnel, and the applications' UDP sockets |
+//! | [`sockets`] | the service that gives applications sockets of a metanet's protocol |
 //!
 //! This crate is not for direct use: depend on `dmux-host`.
 

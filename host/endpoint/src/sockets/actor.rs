@@ -1,17 +1,20 @@
 //! The task that serves the sockets of one protocol. The server starts it for each registration, and passes it the
-//! requests of programs.
+//! requests of applications.
 //!
 //! The *control daemon*, the process that has registered the protocol, decides each request. The actor checks its
 //! *grant* (an address, a queue, or both), and applies it to its table of sockets and to the kernel:
 //!
 //! ```text
-//!  program ── request ──▶ on_request ── call ──▶ control daemon
-//!  program ◀── answer ─── on_reply ◀── grant or refusal ──┘
-//!                            └──▶ open, bind, connect ──▶ SocketTable, Datapath
+//!  application ── request ──▶ on_request ── call ──▶ control daemon
+//!  application ◀── answer ─── on_reply ◀── grant or refusal ──┘
+//!                                └──▶ open, bind, connect ──▶ SocketTable, Datapath
 //! ```
 //!
-//! A program sends its socket's descriptor with a bind or a connect. The actor knows the socket by its *cookie*, the
-//! kernel's unique number for it, and keeps no descriptor.
+//! An application sends its socket's descriptor with a bind or a connect. The actor knows the socket by its *cookie*,
+//! the kernel's unique number for it, and keeps no descriptor.
+//!
+//! The protocol's packets leave by its *metalink*, a link to a gateway on the LAN, or by a tunnel while it has none.
+//! They share the metalink's rate by *queues*, which the control daemon has named in its registration.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -37,10 +40,12 @@ use super::private_namespace::cookie;
 use super::protocol::{GrantError, Protocol};
 use super::table::{Entry, SocketTable};
 
-/// Maximum length of an address as a program writes it.
+/// Maximum length of an address as an application writes it.
 const MAX_REQUESTED_ADDRESS: usize = 1024;
+/// A new socket whose grant names no queue gets the protocol's first one.
+const DEFAULT_QUEUE: usize = 0;
 
-/// A request of a program.
+/// A request of an application.
 #[derive(Debug)]
 pub(super) struct SocketRequest {
     pub(super) client: Client,
@@ -49,7 +54,7 @@ pub(super) struct SocketRequest {
     pub(super) _permit: OwnedSemaphorePermit,
 }
 
-/// What a program asks for. Addresses are text, which only the control daemon understands.
+/// What an application asks for. Addresses are text, which only the control daemon understands.
 #[derive(Debug)]
 pub(super) enum Operation {
     Open,
@@ -140,7 +145,8 @@ impl Actor {
 
     /// Ends all sockets. Returns their number, and the counters.
     pub(super) fn end(mut self) -> (usize, PacketCounters) {
-        while let Some((waiting, _)) = self.calls.expired(Duration::MAX) {
+        let after_all_deadlines = Duration::MAX;
+        while let Some((waiting, _)) = self.calls.take_expired(after_all_deadlines) {
             waiting.request.client.refuse(ended());
         }
 
@@ -209,7 +215,7 @@ impl Actor {
                 Ok(socket) => request.client.answer(Ok(Addresses::default()), Some(socket.as_fd())),
                 Err(refusal) => {
                     // The control daemon believes that the socket exists.
-                    self.calls.close(id);
+                    self.calls.report_close(id);
                     request.client.refuse(refusal);
                 }
             },
@@ -223,14 +229,14 @@ impl Actor {
         }
     }
 
-    /// Creates a socket for a program.
+    /// Creates a socket for an application.
     fn open(&mut self, id: SocketId, client: &Client, grant: &Grant) -> Result<Socket, Refusal> {
         // Other sockets may have been opened while the control daemon was deciding.
         self.table.admit(client.user.uid)?;
-        let queue = self.granted_queue(grant)?.unwrap_or(0);
+        let queue = self.granted_queue(grant)?.unwrap_or(DEFAULT_QUEUE);
 
         let port = self.table.next_port();
-        let socket = self.datapath.namespace.program_socket(port).map_err(failed)?;
+        let socket = self.datapath.namespace.application_socket(port).map_err(failed)?;
         let cookie = cookie(socket.as_fd()).map_err(failed)?;
         self.table.insert(Entry { id, cookie, port, user: client.user, queue, local: None, remote: None });
         Ok(socket)
@@ -244,7 +250,7 @@ impl Actor {
 
         // The kernel reports a close with a delay, and the address of a closed socket must be free at once.
         if let Some(holder) = self.table.at_address(&local) {
-            self.forget_closed(vec![holder.port]);
+            self.forget_if_closed(vec![holder.port]);
         }
         if self.table.at_address(&local).is_some() {
             let why = format!("{} is in use: close its socket, or choose another address", printable(&local.text));
@@ -272,7 +278,7 @@ impl Actor {
         self.protocol.address(grant.address).map_err(|error| self.faulty_daemon(error))
     }
 
-    /// Replaces a socket's entry, first in the kernel. Returns the addresses for the answer to the program.
+    /// Replaces a socket's entry, first in the kernel. Returns the addresses for the answer to the application.
     fn update(&mut self, old: &Entry, new: Entry) -> Result<Addresses, Refusal> {
         self.datapath.update(old, &new).map_err(failed)?;
         let addresses = Addresses { local: new.local.clone(), remote: new.remote.clone() };
@@ -283,10 +289,10 @@ impl Actor {
     /// Refuses the requests whose calls have timed out.
     fn on_timeout(&mut self) {
         let name = &self.protocol.name;
-        while let Some((waiting, was_sent)) = self.calls.expired(self.started.elapsed()) {
+        while let Some((waiting, was_sent)) = self.calls.take_expired(self.started.elapsed()) {
             // The control daemon may still grant the socket, and must learn that it does not exist.
             if was_sent && matches!(waiting.request.operation, Operation::Open) {
-                self.calls.close(waiting.id);
+                self.calls.report_close(waiting.id);
             }
 
             let why = format!("the control daemon of {name} has not answered within {REPLY_TIMEOUT:?}: restart it");
@@ -302,13 +308,13 @@ impl Actor {
         match closed {
             Closed::Socket(cookie) => self.forget(cookie),
             // Reports were lost, so any socket may have been closed.
-            Closed::Unknown => self.forget_closed(self.table.ports().collect()),
+            Closed::Unknown => self.forget_if_closed(self.table.ports().collect()),
         }
     }
 
-    /// Forgets those of the sockets with these ports that their programs have closed. The test is whether the port
+    /// Forgets those of the sockets with these ports that their applications have closed. The test is whether the port
     /// can be bound again.
-    fn forget_closed(&mut self, ports: Vec<u16>) {
+    fn forget_if_closed(&mut self, ports: Vec<u16>) {
         if ports.is_empty() {
             return;
         }
@@ -323,11 +329,11 @@ impl Actor {
     fn forget(&mut self, cookie: u64) {
         if let Some(entry) = self.table.remove(cookie) {
             self.datapath.remove(&entry);
-            self.calls.close(entry.id);
+            self.calls.report_close(entry.id);
         }
     }
 
-    /// A copy of the entry of the socket that a program has sent.
+    /// A copy of the entry of the socket that an application has sent.
     fn entry(&self, socket: &OwnedFd) -> Result<Entry, Refusal> {
         let Ok(cookie) = cookie(socket.as_fd()) else { return Err(ended()) };
         self.table.get(cookie).cloned().ok_or_else(ended)

@@ -1,5 +1,8 @@
 //! The calls of a protocol's actor to the control daemon. No IO, no clock.
 //!
+//! The *control daemon* is the process that has registered a protocol, and decides about its sockets. The *actor* is
+//! the endpoint's task for that protocol.
+//!
 //! A call is queued until the connection can take it. Calls to open, bind and connect then wait for the reply with
 //! their id, or for [`REPLY_TIMEOUT`]. The report of a closed socket gets no reply.
 
@@ -43,7 +46,7 @@ impl<T> Calls<T> {
     }
 
     /// Reports a closed socket.
-    pub(super) fn close(&mut self, socket: SocketId) {
+    pub(super) fn report_close(&mut self, socket: SocketId) {
         self.push(socket, CallKind::Close);
     }
 
@@ -67,9 +70,9 @@ impl<T> Calls<T> {
         self.pending.first_key_value().map(|(_, oldest)| oldest.deadline)
     }
 
-    /// The next call that has timed out, and whether it was sent. An unsent one is withdrawn, so that the calls to a daemon
-    /// that hangs do not pile up.
-    pub(super) fn expired(&mut self, now: Duration) -> Option<(T, bool)> {
+    /// Removes the next call that has timed out. Returns what waits for it, and whether it was sent. An unsent one is
+    /// withdrawn, so that the calls to a daemon that hangs do not pile up.
+    pub(super) fn take_expired(&mut self, now: Duration) -> Option<(T, bool)> {
         if now < self.deadline()? {
             return None;
         }
@@ -101,14 +104,17 @@ mod tests {
         let second = Duration::from_secs(1);
         calls.ask(Duration::ZERO, SocketId(1), bind(), "answered");
         calls.ask(Duration::ZERO, SocketId(2), bind(), "sent");
-        calls.close(SocketId(3));
+        calls.report_close(SocketId(3));
         calls.ask(second, SocketId(4), bind(), "unsent");
         calls.on_sent();
         calls.on_sent();
         assert_eq!((calls.on_reply(1), calls.on_reply(1)), (Some("answered"), None));
-        assert_eq!((calls.deadline(), calls.expired(second)), (Some(REPLY_TIMEOUT), None));
-        assert_eq!((calls.expired(REPLY_TIMEOUT), calls.expired(REPLY_TIMEOUT)), (Some(("sent", true)), None));
-        assert_eq!(calls.expired(REPLY_TIMEOUT + second), Some(("unsent", false)));
+        assert_eq!((calls.deadline(), calls.take_expired(second)), (Some(REPLY_TIMEOUT), None));
+        assert_eq!(
+            (calls.take_expired(REPLY_TIMEOUT), calls.take_expired(REPLY_TIMEOUT)),
+            (Some(("sent", true)), None)
+        );
+        assert_eq!(calls.take_expired(REPLY_TIMEOUT + second), Some(("unsent", false)));
         assert_eq!(calls.on_reply(2), None);
         assert_eq!(calls.next_unsent().map(|call| &call.kind), Some(&CallKind::Close));
         calls.on_sent();

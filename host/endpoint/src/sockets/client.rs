@@ -1,4 +1,4 @@
-//! A connection of a program or a control daemon to the endpoint's Unix socket: its messages, and its user's
+//! A connection of an application or a control daemon to the endpoint's Unix socket: its messages, and its user's
 //! permissions.
 //!
 //! The server accepts the connection, and the server or a protocol's actor answers it. The kernel tells who has

@@ -1,6 +1,6 @@
-//! Tells a protocol's actor which of its sockets were closed, from the kernel's reports (sock_diag(7)).
+//! Tells the task that serves a protocol which of its sockets were closed, from the kernel's reports (sock_diag(7)).
 //!
-//! With these reports the endpoint need not keep a descriptor of a program's socket, so `close` and the exit of a
+//! With these reports the endpoint need not keep a descriptor of an application's socket, so `close` and the exit of a
 //! process work as for any other socket. A report names a socket by its *cookie*, the kernel's unique number for it.
 
 use std::io::{self, Read};

@@ -1,5 +1,5 @@
 //! Owns the kernel's state for one protocol, so that the packets of its sockets move without the endpoint. The
-//! protocol's actor calls it when a socket or the metalink changes.
+//! protocol's *actor*, the task that serves its sockets, calls it when a socket or the metalink changes.
 //!
 //! The sockets are in a private network namespace, behind a veth pair with the devices `inner` and `outer`. The eBPF
 //! programs, in brackets, learn from two maps which socket has which address. Each sending process has a *class* in the
@@ -11,6 +11,10 @@
 //!                               ▲▼
 //!                              relay ◀──▶ tunnel, while there is no metalink
 //! ```
+//!
+//! A *metalink* is the protocol's link to a gateway on the access LAN. The *relay* copies packets to and from a UDP
+//! tunnel instead. A *cookie* is the kernel's unique number for a socket or a namespace. A *program* is eBPF
+//! code.
 
 use std::io;
 use std::net::SocketAddrV4;
@@ -30,9 +34,9 @@ use socket2::SockRef;
 use super::close_monitor::CloseMonitor;
 use super::metalinks::Metalink;
 use super::private_namespace::{self, PrivateNamespace, VethPair};
-use super::programs::{self, COUNTER_BYTES, Counter, ENTRY, INNER_MAC, LOCAL, Maps, PEER};
+use super::programs::{self, COUNTER_BYTES, Counter, ENTRY_LEN, INNER_MAC, LOCAL, Maps, PEER};
 use super::protocol::{AddressKey, Protocol, key};
-use super::queues::{MetalinkClasses, ProgramKey, Queues};
+use super::queues::{MetalinkClasses, ProcessKey, Queues};
 use super::relay::Relay;
 use super::socket_filter::socket_filter;
 use super::table::{Entry, MAX_SOCKETS};
@@ -110,9 +114,10 @@ pub(super) struct Datapath {
     devices: VethPair,
     _send: Link,
     /// For each bound socket's cookie, its source address and its class.
-    senders: Map<8, ENTRY>,
+    senders: Map<8, ENTRY_LEN>,
     /// For each bound address, its socket's port and peer.
-    receivers: Map<MAX_ADDRESS, ENTRY>,
+    receivers: Map<MAX_ADDRESS, ENTRY_LEN>,
+    /// One entry, with 64 bits for each [`Counter`].
     counters: Map<4, COUNTER_BYTES>,
 }
 
@@ -209,10 +214,10 @@ impl Datapath {
 
         // The socket joins its new class before it leaves the old one, so that its packets always have a class.
         let mut queues = self.uplinks.queues.lock();
-        let class = queues.join(self.program_of(new))?;
+        let class = queues.join(self.process_of(new))?;
 
         if let Err(error) = self.write_maps(new, &local, class) {
-            queues.leave(self.program_of(new));
+            queues.leave(self.process_of(new));
             if !was_bound {
                 self.receivers.remove(&local);
             }
@@ -220,7 +225,7 @@ impl Datapath {
         }
 
         if was_bound {
-            queues.leave(self.program_of(old));
+            queues.leave(self.process_of(old));
         }
         Ok(())
     }
@@ -236,10 +241,10 @@ impl Datapath {
         let Some(local) = &entry.local else { return };
         self.receivers.remove(&key(local));
         self.senders.remove(&entry.cookie.to_ne_bytes());
-        self.uplinks.queues.lock().leave(self.program_of(entry));
+        self.uplinks.queues.lock().leave(self.process_of(entry));
     }
 
-    /// Ends the sockets with these ports. Their programs wake up with an error, and all later sends fail.
+    /// Ends the sockets with these ports. Their applications wake up with an error, and all later sends fail.
     pub(super) fn end(mut self, ports: impl Iterator<Item = u16>) -> PacketCounters {
         self.metalink = None;
         // `deliver` would drop the notices, which are IPv4.
@@ -251,7 +256,8 @@ impl Datapath {
             }
         }
 
-        let bytes = self.counters.get(&[0; 4]).unwrap_or_default();
+        let only_key = [0; 4];
+        let bytes = self.counters.get(&only_key).unwrap_or_default();
         let (words, _) = bytes.as_chunks();
         let counted = |counter: Counter| u64::from_ne_bytes(words[counter as usize]);
         let relayed = self.relay.counters();
@@ -265,8 +271,8 @@ impl Datapath {
     }
 
     /// The key of the class that a socket shares with the others of its process and queue.
-    fn program_of(&self, entry: &Entry) -> ProgramKey {
-        self.classes.program(entry.queue, entry.user.pid)
+    fn process_of(&self, entry: &Entry) -> ProcessKey {
+        self.classes.process_key(entry.queue, entry.user.pid)
     }
 
     fn maps(&self) -> Maps {
@@ -286,8 +292,8 @@ impl Drop for Datapath {
     }
 }
 
-/// The frames that signal a socket's end: "port unreachable", which also reaches a socket with a full buffer, and an empty
-/// datagram, which also wakes programs that poll only for input.
+/// The frames that signal a socket's end: "port unreachable", which also reaches a socket with a full buffer, and an
+/// empty datagram, which also wakes applications that poll only for input.
 fn end_notices(port: u16) -> Result<[Vec<u8>; 2], WireError> {
     /// The ICMP header with type 3 and code 3 (RFC 792), and the place of its checksum.
     const PORT_UNREACHABLE: [u8; 8] = [3, 3, 0, 0, 0, 0, 0, 0];

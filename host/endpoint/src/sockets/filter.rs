@@ -1,7 +1,8 @@
 //! Checks a control daemon's filter, and translates it from classic BPF into a part of an eBPF program. No IO.
 //!
-//! The filter decides which packets the protocol's sockets may send. `protocol` checks it at the registration, and
-//! `programs` embeds it in the program that all outgoing packets pass.
+//! A *control daemon* is the process that registers a protocol. Its filter decides which packets the protocol's sockets
+//! may send. `protocol` checks it at the registration, and `programs` embeds it in the eBPF program that all outgoing
+//! packets pass.
 //!
 //! Classic BPF (the kernel's Documentation/networking/filter.rst) has an accumulator A, an index register X, and 16
 //! words of scratch memory. An instruction has a code, two distances for a conditional jump, and a constant `k`. A

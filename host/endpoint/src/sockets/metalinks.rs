@@ -18,7 +18,7 @@ pub struct Metalink {
     pub vlan: Vlan,
     /// Maximum length of a packet.
     pub mtu: u16,
-    /// The metalink's number in the substrate header.
+    /// The metalink's number in the substrate header, which each of its frames has after the Ethernet header.
     pub mli: u32,
     /// Rate of whole frames, bit/s.
     pub rate: u64,
@@ -40,8 +40,8 @@ impl MetalinkTracker {
             Event::Connected(active) | Event::Adjusted(active) | Event::Renewed(active) => {
                 self.active.insert(active.metanet, *active);
             }
-            Event::Gone { held, .. } => {
-                self.active.remove(&held.metanet);
+            Event::Gone { held: ended, .. } => {
+                self.active.remove(&ended.metanet);
             }
             _ => {}
         }

@@ -1,14 +1,17 @@
-//! Sockets of metanets' protocols for the programs of this host ("Network Access in a Diversified Internet", §4).
-//! `docs/guide/sockets.md` is the manual, and the crate `dmux-metanet` the library of programs and control daemons.
+//! Sockets of metanets' protocols for the applications of this host ("Network Access in a Diversified Internet", §4).
+//! `docs/guide/sockets.md` is the manual, and the crate `dmux-metanet` the library of applications and control daemons.
+//!
+//! A *metanet* is the network of one protocol. The host reaches it by a *metalink*, a link with a reserved rate to a
+//! gateway on the *access LAN*, or else by a UDP *tunnel* to the gateways' service address.
 //!
 //! A protocol is defined by its *control daemon*: a process that registers the protocol's header format, and then
-//! decides which addresses sockets get. A *program* asks this service for a socket, and sends and receives on it
+//! decides which addresses sockets get. An *application* asks this service for a socket, and sends and receives on it
 //! without the service: eBPF programs move its packets to and from the metalink.
 //!
 //! ```text
-//!  program ── open, bind, connect ──▶ server ──▶ actor (one for each protocol) ◀── calls ──▶ control daemon
-//!     │                                            │ datapath
-//!     └── packets ──▶ eBPF programs in the kernel ◀┘ ──▶ queues ──▶ metalink, or relay ──▶ tunnel
+//!  application ── open, bind, connect ──▶ server ──▶ actor (one for each protocol) ◀── calls ──▶ control daemon
+//!       │                                              │ datapath
+//!       └── packets ──▶ eBPF programs in the kernel ◀──┘ ──▶ queues ──▶ metalink, or relay ──▶ tunnel
 //! ```
 //!
 //! | module | content |
@@ -163,8 +166,8 @@ pub struct SocketService {
 }
 
 impl SocketService {
-    /// Listens for programs and control daemons. Must be called within a tokio runtime, whose threads must all be in the
-    /// host's network namespace.
+    /// Listens for applications and control daemons. Must be called within a tokio runtime, whose threads must all be
+    /// in the host's network namespace.
     pub fn start(config: SocketsConfig) -> Result<(Self, mpsc::UnboundedReceiver<SocketsEvent>), SocketsError> {
         Datapath::preflight_check().map_err(SocketsError::Kernel)?;
         dmux_kernel::file_limit::raise_file_limit();
@@ -204,7 +207,7 @@ impl SocketService {
         let Some(name) = &self.interface else { return Ok(()) };
         let result = use_port(&uplinks, name, LanPort { index, mac });
 
-        // The protocols attach their programs anew.
+        // This wakes the protocols, which attach their eBPF programs anew.
         self.metalinks.send_modify(|_| {});
         result
     }

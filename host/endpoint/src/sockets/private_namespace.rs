@@ -1,8 +1,8 @@
 //! The private network namespace of a protocol, its veth pair to the host's namespace, and its UDP sockets. The
 //! protocol's `Datapath` owns them.
 //!
-//! A program's descriptor is a UDP socket of this namespace. So it has the kernel's buffers, back-pressure and hash table
-//! of ports. Whatever options its holder sets, it reaches nothing but the eBPF programs on the veth pair.
+//! An application's descriptor is a UDP socket of this namespace. So it has the kernel's buffers, back-pressure and
+//! hash table of ports. Whatever options its holder sets, it reaches nothing but the eBPF programs on the veth pair.
 //!
 //! ```text
 //!            private namespace         │   the host's namespace
@@ -71,15 +71,15 @@ impl PrivateNamespace {
         self.run(|| Socket::new(Domain::IPV4, Type::DGRAM, None))
     }
 
-    /// A socket for a program. Fails with [`io::ErrorKind::AddrInUse`] if the port is in use.
-    pub(super) fn program_socket(&self, port: u16) -> io::Result<Socket> {
+    /// A socket for an application. Fails with [`io::ErrorKind::AddrInUse`] if the port is in use.
+    pub(super) fn application_socket(&self, port: u16) -> io::Result<Socket> {
         let socket = self.socket()?;
         socket.bind(&SocketAddrV4::new(LOCAL, port).into())?;
         socket.connect(&PEER.into())?;
 
-        // The eBPF program `send` rejects datagrams with a UDP checksum.
+        // The eBPF program on the inner device rejects datagrams with a UDP checksum.
         set_option(&socket, libc::SOL_SOCKET, libc::SO_NO_CHECK, &1)?;
-        // Only with this option does `send` report that an eBPF program has dropped the packet.
+        // Only with this option does send(2) report that an eBPF program has dropped the packet.
         set_option(&socket, libc::IPPROTO_IP, libc::IP_RECVERR, &1)?;
         Ok(socket)
     }
@@ -132,7 +132,7 @@ impl VethPair {
     }
 
     /// Removes the pairs whose outer device has a name with this prefix. Those of a killed endpoint stay as long as
-    /// programs keep their sockets.
+    /// applications keep their sockets.
     pub(super) fn remove_all(prefix: &str) {
         for outer in devices_with_prefix(prefix) {
             remove_pair(outer);

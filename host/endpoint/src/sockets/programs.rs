@@ -14,7 +14,8 @@
 //! ```
 //!
 //! A *metalink* is the protocol's link to the gateway. Its frames carry its number in a *substrate header* of 4 bytes.
-//! Without one, `to_metalink` and `from_metalink` are detached, and `relay` carries the packets at `outer` by UDP.
+//! Without one, `to_metalink` and `from_metalink` are detached, and the module `relay` carries the packets at `outer`
+//! by UDP.
 //!
 //! Both conversions happen before a frame crosses the veth pair, because only there the kernel reads its
 //! EtherType again.
@@ -41,19 +42,20 @@ pub(super) const LOCAL: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 2);
 pub(super) const PEER: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 0, 1), 1);
 /// The MAC address of the inner device.
 pub(super) const INNER_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 2]);
-/// Length of the headers before a packet between the inner and the outer device, and on a metalink without its VLAN tag.
-pub(super) const FRAME_HEADERS: usize = 18;
+/// Length of the headers before a packet between the inner and the outer device, and on a metalink without its VLAN
+/// tag.
+pub(super) const FRAME_HEADERS: usize = CLASS_AT + 4;
 /// Offset of the class in those headers. On a metalink, the substrate header is in its place.
-pub(super) const CLASS: usize = 14;
+pub(super) const CLASS_AT: usize = libc::ETH_HLEN as usize;
 /// Length of the headers before a packet at a socket.
-const SOCKET_HEADERS: i32 = 42;
+const SOCKET_HEADERS: i32 = libc::ETH_HLEN + (IPV4_LEN + UDP_LEN) as i32;
 /// The number of bytes by which a frame shrinks on its way from a socket, and grows on its way to one.
 const HEADER_GROWTH: i32 = SOCKET_HEADERS - FRAME_HEADERS as i32;
 /// Shorter packets are padded, because the kernel does not shrink a frame below the length of an IPv4 header.
 const MIN_PACKET: i32 = 16;
 
 /// Size of a [`sender`] and a [`receiver`].
-pub(super) const ENTRY: usize = MAX_ADDRESS + 8;
+pub(super) const ENTRY_LEN: usize = MAX_ADDRESS + 8;
 /// Size of the padded address with which both kinds of entries begin.
 const ADDRESS_LEN: i16 = MAX_ADDRESS as i16;
 /// Offsets of the fields that follow the address.
@@ -67,7 +69,7 @@ const KEY: i16 = -filter::STACK - ADDRESS_LEN;
 const SAVED_CLASS: i16 = KEY - 8;
 /// The place on the stack where headers are read and built. It has 4 bytes more than [`SOCKET_HEADERS`], so that the
 /// fields after the Ethernet header are aligned.
-const HEADERS: i16 = SAVED_CLASS - 46;
+const HEADERS: i16 = SAVED_CLASS - (SOCKET_HEADERS as i16 + 4);
 
 /// Places of the fields of `struct iphdr` and `struct udphdr` in [`HEADERS`].
 const IPHDR: i16 = HEADERS + libc::ETH_HLEN as i16;
@@ -106,7 +108,7 @@ pub(super) const COUNTER_BYTES: usize = 4 * 8;
 /// The maps of a protocol.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Maps {
-    /// A [`sender`] for each socket's cookie.
+    /// A [`sender`] for each socket's cookie, the kernel's unique number for it.
     pub(super) senders: RawFd,
     /// A [`receiver`] for each local address.
     pub(super) receivers: RawFd,
@@ -114,8 +116,8 @@ pub(super) struct Maps {
 }
 
 /// The entry for the packets from a socket: the only source address that it may use, and its class.
-pub(super) fn sender(local: &AddressKey, class: u32) -> [u8; ENTRY] {
-    let mut entry = [0; ENTRY];
+pub(super) fn sender(local: &AddressKey, class: u32) -> [u8; ENTRY_LEN] {
+    let mut entry = [0; ENTRY_LEN];
     entry[..MAX_ADDRESS].copy_from_slice(local);
     entry[SENDER_CLASS as usize..][..4].copy_from_slice(&class.to_be_bytes());
     entry
@@ -123,8 +125,8 @@ pub(super) fn sender(local: &AddressKey, class: u32) -> [u8; ENTRY] {
 
 /// The entry for the packets to a socket: its UDP port, and if it is connected, the only source address that it
 /// accepts.
-pub(super) fn receiver(port: u16, remote: Option<&AddressKey>) -> [u8; ENTRY] {
-    let mut entry = [0; ENTRY];
+pub(super) fn receiver(port: u16, remote: Option<&AddressKey>) -> [u8; ENTRY_LEN] {
+    let mut entry = [0; ENTRY_LEN];
     entry[..MAX_ADDRESS].copy_from_slice(remote.unwrap_or(&[0; MAX_ADDRESS]));
     entry[RECEIVER_PORT as usize..][..2].copy_from_slice(&port.to_be_bytes());
     entry[RECEIVER_IS_CONNECTED as usize] = remote.is_some().into();
@@ -159,18 +161,19 @@ pub(super) fn send(protocol: &Protocol, maps: Maps) -> Vec<Instruction> {
     program.code.load(Size::U8, R0, (R10, IPHDR_PROTOCOL));
     program.code.jump32(BPF_JNE, R0, i32::from(ipv4::UDP), ignored);
 
-    // A program can enable IP options, fragments, segmentation and checksum offload on its socket. Each would let
-    // unchecked bytes out. The last two require a UDP checksum, which the sockets have turned off.
+    // An application can enable IP options, fragments, segmentation and checksum offload on its socket. Each would let
+    // unchecked bytes out. The last two work only with a UDP checksum, so a datagram must have none.
     program.code.load(Size::U8, R0, (R10, IPHDR_VERSION_IHL));
     program.code.jump32(BPF_JNE, R0, i32::from(IPV4_WITHOUT_OPTIONS), rejected);
     program.code.load(Size::U16, R0, (R10, IPHDR_FRAG_OFF));
-    program.code.jump32(BPF_JSET, R0, network(IP_MF | IP_OFFMASK), rejected);
+    program.code.jump32(BPF_JSET, R0, in_network_order(IP_MF | IP_OFFMASK), rejected);
     program.code.load(Size::U16, R0, (R10, UDPHDR_CHECK));
     program.code.jump32(BPF_JNE, R0, 0, rejected);
     program.load_packet_length(SOCKET_HEADERS);
     program.code.jump32(BPF_JGT, R9, MAX_PACKET as i32, rejected);
 
-    // The source must be the socket's address, and the control daemon's filter must accept the packet.
+    // The source must be the socket's address, and the filter that was registered with the protocol must accept the
+    // packet.
     program.call(Helper::GetSocketCookie, &[]);
     program.code.store(Size::U64, (R10, KEY), R0);
     program.look_up(maps.senders, rejected);
@@ -187,7 +190,7 @@ pub(super) fn send(protocol: &Protocol, maps: Maps) -> Vec<Instruction> {
     program.try_call(Helper::SkbAdjustRoom, &[-HEADER_GROWTH, BPF_ADJ_ROOM_MAC, 0], rejected);
     program.set_headers(&frame_headers());
     program.code.load(Size::U32, R0, (R10, SAVED_CLASS));
-    program.code.store(Size::U32, (R10, HEADERS + CLASS as i16), R0);
+    program.code.store(Size::U32, (R10, HEADERS + CLASS_AT as i16), R0);
     program.store_headers(FRAME_HEADERS as i32, rejected);
     program.exit(TCX_PASS);
 
@@ -209,7 +212,7 @@ pub(super) fn to_metalink(metalink: &Metalink, own: MacAddr, interface: i32, map
     program.code.jump32(BPF_JGT, R9, i32::from(metalink.mtu), dropped);
 
     // The class becomes the frame's priority, by which the queues classify.
-    program.load_bytes(CLASS as i32, SAVED_CLASS, 4, dropped);
+    program.load_bytes(CLASS_AT as i32, SAVED_CLASS, 4, dropped);
     program.code.load(Size::U32, R0, (R10, SAVED_CLASS));
     program.code.network_order(R0, 32);
     program.code.store(Size::U32, (R6, sk_buff::PRIORITY), R0);
@@ -218,7 +221,7 @@ pub(super) fn to_metalink(metalink: &Metalink, own: MacAddr, interface: i32, map
     program.set_headers(&metalink_headers(metalink, metalink.gateway_mac, own));
     program.store_headers(FRAME_HEADERS as i32, dropped);
     let tag = i32::from(metalink.vlan.pcp) << VLAN_PRIO_SHIFT | i32::from(metalink.vlan.vid);
-    program.try_call(Helper::SkbVlanPush, &[network(ethernet::VLAN), tag], dropped);
+    program.try_call(Helper::SkbVlanPush, &[in_network_order(ethernet::VLAN), tag], dropped);
 
     program.count(Counter::Sent);
     program.redirect(interface);
@@ -246,8 +249,8 @@ pub(super) fn from_metalink(metalink: &Metalink, own: MacAddr, outer: i32, maps:
     program.load_bytes(0, HEADERS, FRAME_HEADERS as i32, other);
     for (at, word) in words(&metalink_headers(metalink, own, metalink.gateway_mac)) {
         program.code.load(Size::U16, R0, (R10, HEADERS + at));
-        if at == CLASS as i16 {
-            program.code.alu32(BPF_AND, R0, network(!RESERVED_FLAGS));
+        if at == CLASS_AT as i16 {
+            program.code.alu32(BPF_AND, R0, in_network_order(!RESERVED_FLAGS));
         }
         program.code.jump32(BPF_JNE, R0, word, other);
     }
@@ -347,7 +350,7 @@ fn metalink_headers(metalink: &Metalink, dst: MacAddr, src: MacAddr) -> Vec<u8> 
 }
 
 /// A 16-bit number as a program reads it from a frame.
-fn network(number: u16) -> i32 {
+fn in_network_order(number: u16) -> i32 {
     number.to_be().into()
 }
 
@@ -373,7 +376,7 @@ impl Program {
 
     fn expect_ether_type(&mut self, ether_type: u16, otherwise: Label) {
         self.code.load(Size::U32, R0, (R6, sk_buff::PROTOCOL));
-        self.code.jump32(BPF_JNE, R0, network(ether_type), otherwise);
+        self.code.jump32(BPF_JNE, R0, in_network_order(ether_type), otherwise);
     }
 
     /// Sets R9 to the length of the packet after this many bytes of headers. A shorter frame gives a huge length.
@@ -394,7 +397,8 @@ impl Program {
         self.code.store(Size::U16, (R10, field), R0);
     }
 
-    /// Calls a helper with the context in R1, and these arguments from R2 on. The caller may have set later ones.
+    /// Calls a helper with the context in R1, and these arguments from R2 on. It does not write the later
+    /// registers, so the caller can put further arguments there first.
     fn call(&mut self, helper: Helper, arguments: &[i32]) {
         self.code.alu64(BPF_MOV, R1, R6);
         for (register, &argument) in [R2, R3, R4].into_iter().zip(arguments) {

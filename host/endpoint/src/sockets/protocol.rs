@@ -148,7 +148,7 @@ fn check_queues(queues: &[Queue]) -> Result<(), RegistrationError> {
     Ok(())
 }
 
-/// A name begins with a letter, because programs may also select a protocol by its number.
+/// A name begins with a letter, because applications may also select a protocol by its number.
 fn check_name(name: &str) -> Result<(), RegistrationError> {
     let begins_with_letter = name.starts_with(|c: char| c.is_ascii_lowercase());
     let is_plain = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c));

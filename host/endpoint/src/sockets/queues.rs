@@ -1,19 +1,20 @@
 //! The queues of the interface on the access LAN: a hierarchical token bucket (tc-htb(8)), which keeps each metalink to
-//! its rate and is fair to the programs that share it. The `Datapath` of each protocol adds and removes its classes.
+//! its rate and is fair to the processes that share it. The `Datapath` of each protocol adds and removes its classes.
 //!
-//! Each node of this tree is a *class*, and is known by its minor number. A class is guaranteed its *rate*, and may
-//! borrow up to its *ceiling*. *Legacy traffic* is all that does not belong to a metalink, such as the host's IP
-//! packets.
+//! A *metalink* is one protocol's link to the gateway, with a reserved rate. The protocol divides that among its
+//! *queues*. Each node of this tree is a *class*, and is known by its minor number. A class is guaranteed its *rate*,
+//! and may borrow up to its *ceiling*. *Legacy traffic* is all that does not belong to a metalink, such as the host's
+//! IP packets.
 //!
 //! ```text
-//!  link ─┬─ metalink (its rate) ─── queue (its share, and what other queues leave) ─── program (in turn)
+//!  link ─┬─ metalink (its rate) ─── queue (its share, and what other queues leave) ─── process (in turn)
 //!        ├─ control messages of the endpoint
 //!        └─ legacy traffic (what is left)
 //! ```
 //!
 //! A class without a rate of its own borrows from its nearest ancestor that has some left, and the kernel first
-//! serves those whose lender is deepest in the tree. Programs borrow from their queue or metalink, and legacy traffic
-//! from the link. So programs go first, also where the NIC is the bottleneck.
+//! serves those whose lender is deepest in the tree. Processes borrow from their queue or metalink, and legacy traffic
+//! from the link. So processes go first, also where the NIC is the bottleneck.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -28,7 +29,7 @@ const ROOT: u16 = 0;
 const LINK: u16 = 1;
 const LEGACY: u16 = 2;
 const CONTROL: u16 = 3;
-/// Value of `SO_PRIORITY` for the endpoint's control messages, so that no flood can make a lease end.
+/// Value of `SO_PRIORITY` for the endpoint's control messages, so that no flood can delay the renewal of a metalink.
 pub const CONTROL_PRIORITY: u32 = htb::class_id(MAJOR, CONTROL);
 /// A rate that is no limit, bit/s.
 const UNLIMITED: u64 = 1_000_000_000_000;
@@ -36,8 +37,8 @@ const UNLIMITED: u64 = 1_000_000_000_000;
 const NO_RATE: u64 = htb::MIN_RATE;
 /// Rate that legacy traffic keeps on a link that metalinks fill, for ARP and the like; bit/s.
 const MIN_LEGACY_RATE: u64 = 128_000;
-/// Maximum lead over a rate, which makes up for late timers. A queue's and its metalink's together stay within the burst
-/// of the gateway's meter.
+/// Maximum lead over a rate, which makes up for late timers. A queue's and its metalink's together stay within the
+/// burst of the meter by which the gateway polices the metalink.
 const BURST: Duration = Duration::from_millis(10);
 /// The gateway's meter counts the VLAN tag, which the kernel adds after the queues.
 const VLAN_TAG: u16 = 4;
@@ -60,13 +61,13 @@ struct QueueClass {
 
 /// Identifies the sockets that share a class: those that one process has in one queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct ProgramKey {
+pub(super) struct ProcessKey {
     queue_class: u16,
     pid: i32,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct ProgramClass {
+struct ProcessClass {
     class: u16,
     /// The number of sockets that use the class, at least 1.
     sockets: usize,
@@ -74,27 +75,28 @@ struct ProgramClass {
 
 impl MetalinkClasses {
     /// The key for a process's sockets in the queue at this position.
-    pub(super) fn program(&self, queue: usize, pid: i32) -> ProgramKey {
-        ProgramKey { queue_class: self.queues[queue].class, pid }
+    pub(super) fn process_key(&self, queue: usize, pid: i32) -> ProcessKey {
+        ProcessKey { queue_class: self.queues[queue].class, pid }
     }
 
-    fn contains(&self, program: &ProgramKey) -> bool {
-        self.queues.iter().any(|queue| queue.class == program.queue_class)
+    fn contains(&self, process: &ProcessKey) -> bool {
+        self.queues.iter().any(|queue| queue.class == process.queue_class)
     }
 }
 
 /// The classes of all protocols.
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    /// `None` without metalinks. Programs have classes even then, because the relay serves them in turn.
+    /// `None` without metalinks. Processes have classes even then, because the tunnel, which then carries their
+    /// packets, also serves the classes in turn.
     device: Option<Htb>,
     /// Rate that metalinks and legacy traffic share, bit/s; `None`: what the interface sends.
     link_rate: Option<u64>,
-    /// The parent of each class of a metalink, a queue or a program.
+    /// The parent of each class of a metalink, a queue or a process.
     parents: BTreeMap<u16, u16>,
     /// The class that was added last. Numbers are used in turn.
     last: u16,
-    programs: HashMap<ProgramKey, ProgramClass>,
+    processes: HashMap<ProcessKey, ProcessClass>,
 }
 
 impl Queues {
@@ -104,7 +106,8 @@ impl Queues {
     }
 
     /// Moves all classes to this interface, without the rates of the metalinks. They replace its default queueing
-    /// discipline until this is dropped. Fails with [`io::ErrorKind::AlreadyExists`] if an administrator has set another.
+    /// discipline until the `Queues` are dropped. Fails with [`io::ErrorKind::AlreadyExists`] if an administrator has
+    /// set another.
     pub(super) fn install(&mut self, interface: i32) -> io::Result<()> {
         // Dropping the old queueing discipline removes it, which must happen first if the interface is the same.
         self.device = None;
@@ -120,9 +123,9 @@ impl Queues {
         // The existing classes are added level by level, because each needs its parent.
         let metalinks = self.children_of(&[LINK]);
         let queues = self.children_of(&metalinks);
-        let programs = self.children_of(&queues);
-        // Metalinks and queues get their limits from `set_rate`. A program is limited only by its ancestors.
-        for (classes, ceiling) in [(metalinks, NO_RATE), (queues, NO_RATE), (programs, UNLIMITED)] {
+        let processes = self.children_of(&queues);
+        // Metalinks and queues get their limits from `set_rate`. A process is limited only by its ancestors.
+        for (classes, ceiling) in [(metalinks, NO_RATE), (queues, NO_RATE), (processes, UNLIMITED)] {
             for class in classes {
                 device.set_class(class, self.parents[&class], limits(NO_RATE, ceiling))?;
             }
@@ -135,7 +138,7 @@ impl Queues {
         self.parents.iter().filter(|(_, parent)| parents.contains(parent)).map(|(class, _)| *class).collect()
     }
 
-    /// The name of the interface, if another program has replaced its queueing discipline.
+    /// The name of the interface, if another tool has replaced its queueing discipline.
     pub(super) fn replaced_on(&self) -> Option<String> {
         self.device.as_ref()?.replaced_on()
     }
@@ -164,11 +167,11 @@ impl Queues {
         Ok(())
     }
 
-    /// Removes the classes of a metalink and of its programs, children before their parents.
+    /// Removes the classes of a metalink and of its processes, children before their parents.
     pub(super) fn remove_metalink(&mut self, classes: &MetalinkClasses) {
-        let programs: Vec<_> = self.programs.extract_if(|key, _| classes.contains(key)).collect();
-        for (_, program) in programs {
-            self.remove(program.class);
+        let processes: Vec<_> = self.processes.extract_if(|key, _| classes.contains(key)).collect();
+        for (_, process) in processes {
+            self.remove(process.class);
         }
         for queue in &classes.queues {
             self.remove(queue.class);
@@ -176,25 +179,25 @@ impl Queues {
         self.remove(classes.own);
     }
 
-    /// Adds a socket to its program's class. Returns the value of a packet's priority that selects the class.
-    pub(super) fn join(&mut self, key: ProgramKey) -> io::Result<u32> {
-        if let Some(program) = self.programs.get_mut(&key) {
-            program.sockets += 1;
-            return Ok(htb::class_id(MAJOR, program.class));
+    /// Adds a socket to its process's class. Returns the value of a packet's priority that selects the class.
+    pub(super) fn join(&mut self, key: ProcessKey) -> io::Result<u32> {
+        if let Some(process) = self.processes.get_mut(&key) {
+            process.sockets += 1;
+            return Ok(htb::class_id(MAJOR, process.class));
         }
 
         let class = self.add(key.queue_class, UNLIMITED)?;
-        self.programs.insert(key, ProgramClass { class, sockets: 1 });
+        self.processes.insert(key, ProcessClass { class, sockets: 1 });
         Ok(htb::class_id(MAJOR, class))
     }
 
-    /// Takes a socket out of its program's class. The class is removed with its last socket.
-    pub(super) fn leave(&mut self, key: ProgramKey) {
-        let Some(program) = self.programs.get_mut(&key) else { return };
-        program.sockets -= 1;
-        if program.sockets == 0 {
-            let class = program.class;
-            self.programs.remove(&key);
+    /// Takes a socket out of its process's class. The class is removed with its last socket.
+    pub(super) fn leave(&mut self, key: ProcessKey) {
+        let Some(process) = self.processes.get_mut(&key) else { return };
+        process.sockets -= 1;
+        if process.sockets == 0 {
+            let class = process.class;
+            self.processes.remove(&key);
             self.remove(class);
         }
     }
@@ -237,29 +240,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_has_one_class_in_each_queue_while_it_has_sockets_there() {
+    fn a_process_has_one_class_in_each_queue_while_it_has_sockets_there() {
         let mut queues = Queues::default();
         let metalink = queues.add_metalink(&["a", "b"].map(|name| Queue { name: name.into(), share: 1 })).unwrap();
-        let [own, other_queue, other_program] =
-            [(0, 7), (1, 7), (0, 8)].map(|(queue, pid)| metalink.program(queue, pid));
+        let [own, other_queue, other_process] =
+            [(0, 7), (1, 7), (0, 8)].map(|(queue, pid)| metalink.process_key(queue, pid));
         let class = queues.join(own).unwrap();
         assert_eq!(queues.join(own).unwrap(), class);
-        assert!([other_queue, other_program].iter().all(|&key| queues.join(key).unwrap() != class));
+        assert!([other_queue, other_process].iter().all(|&key| queues.join(key).unwrap() != class));
         queues.leave(own);
         assert_eq!(queues.parents.len(), 6);
         queues.leave(own);
         assert_eq!(queues.parents.len(), 5);
         queues.remove_metalink(&metalink);
-        assert!(queues.parents.is_empty() && queues.programs.is_empty());
+        assert!(queues.parents.is_empty() && queues.processes.is_empty());
     }
 
     #[test]
     fn classes_are_reused_and_run_out() {
         let mut queues = Queues::default();
-        let program = |pid| ProgramKey { queue_class: LINK, pid };
-        let joined = (0..).take_while(|&pid| queues.join(program(pid)).is_ok()).count();
+        let process = |pid| ProcessKey { queue_class: LINK, pid };
+        let joined = (0..).take_while(|&pid| queues.join(process(pid)).is_ok()).count();
         assert_eq!(joined, usize::from(u16::MAX - CONTROL));
-        queues.leave(program(0));
-        assert_eq!(queues.join(program(-1)).unwrap(), htb::class_id(MAJOR, CONTROL + 1));
+        queues.leave(process(0));
+        assert_eq!(queues.join(process(-1)).unwrap(), htb::class_id(MAJOR, CONTROL + 1));
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! The endpoint copies each packet, so that it takes the host's routes and firewall like any UDP datagram. The sockets
 //! are behind a veth pair, whose end in the host's namespace is the *outer* device. A frame there has a *class*, which
-//! stands for the sending program and its queue.
+//! stands for the sending application and its queue.
 //!
 //! ```text
 //!  outer device ──▶ one of BUFFERS packet sockets ──▶ relay_outgoing ──▶ UDP ──▶ service address
@@ -14,6 +14,9 @@
 //! ```
 //!
 //! The packet stays in its place in the buffer, and only the headers before it are overwritten.
+//!
+//! A *metalink* is the protocol's direct link to a gateway on the LAN. The *tunnel* is plain UDP to the gateways'
+//! *service address*, and the *shim* is dmux's header in it, which names the protocol.
 
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -32,18 +35,18 @@ use tokio::io::unix::AsyncFd;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
-use super::programs::{CLASS, FRAME_HEADERS, frame_headers};
+use super::programs::{CLASS_AT, FRAME_HEADERS, frame_headers};
 use super::system::polled;
 
 /// The number of packet sockets for outgoing packets, a power of two. They are served in turn, and a frame's class
-/// selects one, so a program that floods fills only that socket's buffer.
+/// selects one, so an application that floods fills only that socket's buffer.
 const BUFFERS: u32 = 8;
 /// Requested size of the tunnel's receive buffer, bytes.
 const TUNNEL_BUFFER: usize = 4 << 20;
 /// Interval of the empty datagrams that keep NAT mappings open.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// Offset of the shim in a buffer that has the packet after [`FRAME_HEADERS`].
-const SHIM: usize = FRAME_HEADERS - SHIM_LEN;
+const SHIM_AT: usize = FRAME_HEADERS - SHIM_LEN;
 
 /// The relay of one protocol. Dropping it ends its tasks.
 #[derive(Debug)]
@@ -139,7 +142,7 @@ impl Relay {
 
 impl Shared {
     fn inject(&self, frame: &[u8]) {
-        // The program on the device counts the frames that it drops.
+        // The eBPF program on the device counts the frames that it drops.
         let _ = self.outer.send(frame);
     }
 }
@@ -154,9 +157,9 @@ async fn relay_outgoing(shared: Arc<Shared>, frames: Arc<AsyncFd<Socket>>) {
             continue;
         }
 
-        buffer[SHIM..FRAME_HEADERS].copy_from_slice(&shared.shim);
+        buffer[SHIM_AT..FRAME_HEADERS].copy_from_slice(&shared.shim);
         let is_sent = match &shared.tunnel {
-            Some(tunnel) => tunnel.socket.send_to(&buffer[SHIM..length], tunnel.service).await.is_ok(),
+            Some(tunnel) => tunnel.socket.send_to(&buffer[SHIM_AT..length], tunnel.service).await.is_ok(),
             None => false,
         };
         let counter = if is_sent { &shared.tunnelled } else { &shared.dropped };
@@ -172,9 +175,9 @@ async fn relay_incoming(shared: Arc<Shared>, metanet: MetanetId) {
     let mut buffer = [0; FRAME_HEADERS + MAX_PACKET + 1];
 
     loop {
-        let Ok((length, from)) = tunnel.socket.recv_from(&mut buffer[SHIM..]).await else { continue };
-        let end = SHIM + length;
-        if from == tunnel.service && is_delivery(&buffer[SHIM..end], metanet) {
+        let Ok((length, from)) = tunnel.socket.recv_from(&mut buffer[SHIM_AT..]).await else { continue };
+        let end = SHIM_AT + length;
+        if from == tunnel.service && is_delivery(&buffer[SHIM_AT..end], metanet) {
             buffer[..FRAME_HEADERS].copy_from_slice(&headers);
             shared.inject(&buffer[..end]);
         }
@@ -198,7 +201,7 @@ async fn keep_alive(shared: Arc<Shared>) {
     }
 }
 
-/// A socket for the substrate frames of a device. It receives those that the classic BPF filter accepts.
+/// A socket for a device's frames with dmux's EtherType. It receives those that the classic BPF filter accepts.
 fn packet_socket(device: i32, filter: &[SockFilter]) -> io::Result<Socket> {
     let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None)?;
     socket.attach_filter(filter)?;
@@ -208,7 +211,7 @@ fn packet_socket(device: i32, filter: &[SockFilter]) -> io::Result<Socket> {
 
 /// A filter that accepts the frames with `class % BUFFERS == buffer`.
 fn filter_for_buffer(buffer: u32) -> [SockFilter; 5] {
-    let load_class = statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, CLASS as u32);
+    let load_class = statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, CLASS_AT as u32);
     let take_remainder = statement(libc::BPF_ALU | libc::BPF_AND, BUFFERS - 1);
     let skip_one_unless_equal = SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ) as u16, 0, 1, buffer);
     let accept = statement(libc::BPF_RET, u32::MAX);

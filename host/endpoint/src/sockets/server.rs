@@ -1,13 +1,17 @@
 //! The server at the endpoint's Unix socket. `SocketService::start` spawns it.
 //!
 //! Each connection brings one request. A control daemon registers a protocol, which gets a thread with an [`Actor`],
-//! and its connection stays open for the actor's calls. A program opens, binds or connects a socket: the server checks
-//! its permissions, finds the protocol, and passes the request to that actor, which answers.
+//! and its connection stays open for the actor's calls. An application opens, binds or connects a socket: the server
+//! checks its permissions, finds the protocol, and passes the request to that actor, which answers.
 //!
 //! ```text
 //!  run (accepts) ──▶ serve (a task: reads) ──▶ dispatch (may block) ─┬─ register ──▶ run_protocol (a thread)
 //!                                                                    └─ SocketRequest ──▶ the protocol's actor
 //! ```
+//!
+//! A *control daemon* is the process that defines a protocol, and decides which addresses its sockets get. A *metanet*
+//! is the network of one protocol, and a *metalink* the endpoint's link to it. The *queues* shape the metalinks at the
+//! interface.
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -205,7 +209,7 @@ impl Server {
         }
     }
 
-    /// Registers a protocol, or passes a program's request to the actor of its protocol.
+    /// Registers a protocol, or passes an application's request to the actor of its protocol.
     fn dispatch(
         self: Arc<Self>,
         client: Client,
@@ -264,7 +268,7 @@ impl Server {
         found.map(|protocol| protocol.requests.clone()).ok_or_else(ended)
     }
 
-    /// Starts a protocol. Each gets a thread, because changes of devices and programs block for many milliseconds.
+    /// Starts a protocol. Each gets a thread, because changes of devices and eBPF programs block for many milliseconds.
     fn register(self: Arc<Self>, daemon: Client, registration: Registration) {
         let (requests, receiver) = mpsc::unbounded_channel();
         let (protocol, device) = match self.reserve(&daemon, registration, requests) {
