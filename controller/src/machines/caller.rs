@@ -57,8 +57,8 @@ impl Caller {
     /// A connection to the first address of a host that proves one of these authorities.
     async fn connect(&self, host: &str, authorities: &BTreeSet<Fingerprint>) -> Result<Connection, Refused> {
         let found = timeout(STEP_WITHIN, lookup_host((host, JOIN_PORT))).await;
-        let found = found.map_err(|_| unreachable(host, "the DNS does not answer"))?;
-        let addresses = found.map_err(|error| unreachable(host, &error.to_string()))?;
+        let found = found.map_err(|_| no_site_answers(host, "the DNS does not answer"))?;
+        let addresses = found.map_err(|error| no_site_answers(host, &error.to_string()))?;
         let addresses: Vec<_> = addresses.take(MAX_ADDRESSES).collect();
 
         // All addresses are tried at the same time, and the first site of this network wins.
@@ -80,14 +80,15 @@ impl Caller {
                 Ok(_) => Refused::Unavailable(format!(
                     "{host}:{JOIN_PORT} is a site of another network; ask its operator for a token"
                 )),
-                Err(why) => unreachable(host, &why),
+                Err(why) => no_site_answers(host, &why),
             };
-            // Of addresses that do not answer, the last one says most: a family without a route fails at once.
+            // A site of another network is the most telling failure, and is kept. Otherwise the last failure is
+            // reported, because the first is often only that an address family has no route.
             if !matches!(refusal, Some(Refused::Unavailable(_))) {
                 refusal = Some(why);
             }
         }
-        Err(refusal.unwrap_or_else(|| unreachable(host, "the name has no address")))
+        Err(refusal.unwrap_or_else(|| no_site_answers(host, "the name has no address")))
     }
 
     /// A connection, and the authority that the other side has proved.
@@ -96,7 +97,7 @@ impl Caller {
         let tcp = timeout(STEP_WITHIN, connect(&address.to_string())).await.map_err(|_| "no answer")?;
         let tcp = tcp.map_err(|error| error.to_string())?;
 
-        // The site lives, and its line is as slow as that handshake has shown.
+        // The site has answered. On a slow line, TLS gets more time, in proportion to TCP's handshake.
         let within = STEP_WITHIN + 2 * began.elapsed();
         let connection = timeout(within, self.0.secure(tcp)).await.map_err(|_| "no answer")??;
 
@@ -106,7 +107,7 @@ impl Caller {
     }
 }
 
-fn unreachable(host: &str, why: &str) -> Refused {
+fn no_site_answers(host: &str, why: &str) -> Refused {
     let place = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     Refused::Unreachable(format!("{place}:{JOIN_PORT}: {why}"))
 }
@@ -126,8 +127,8 @@ pub async fn ask_with(
         connection.send_bytes(&serde_json::to_vec(&FullRequest { request, additions }).unwrap_or_default()).await?;
         connection.receive_bytes(MAX_MESSAGE).await
     };
-    let answer = timeout(ANSWER_WITHIN, exchange).await.map_err(|_| unreachable(host, "no answer"))?;
-    let answer = answer.map_err(|why| unreachable(host, &why.text))?;
+    let answer = timeout(ANSWER_WITHIN, exchange).await.map_err(|_| no_site_answers(host, "no answer"))?;
+    let answer = answer.map_err(|why| no_site_answers(host, &why.text))?;
     serde_json::from_slice(&answer)
         .map_err(|_| Refused::Unavailable(format!("{host}:{JOIN_PORT} runs a later release; upgrade dmux here")))?
 }

@@ -4,8 +4,11 @@
 //! the daemon that keeps its tunnels, and repeats the request from time to time. Its *grants* are the roles that its
 //! tokens have given it: gateway, router, member of a group, client, LAN endpoint or operator.
 //!
-//! A *site* is a gateway, so each site runs on a machine too. Its *issuer* is its pair of CAs: one for machines and one
-//! for controllers. An operator can undo the *revocation* of a machine's key, but not the *removal* of a machine.
+//! A gateway is a switch with its controller, and runs on a machine too. The messages call it a `Site`. It has a CA for
+//! machines, and the fields named `issuer` have the fingerprint of that CA's key. An `Issue` records how a machine's
+//! certificates were made: by which CA, for which grants and host, and when they are due for renewal.
+//!
+//! An operator can undo the *revocation* of a machine's key, but not the *removal* of a machine.
 //!
 //! ```text
 //!  request with a token ──▶ decide_join ──▶ command for the cluster
@@ -100,6 +103,7 @@ pub fn decide_join(model: &Model, applicant: &Applicant, join: &Join, now: Durat
     }
 
     let at = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+    // The cluster stores a token only as an invitation, under an id that is derived from the secret.
     let id = Token::invitation_of(&join.secret);
     // `None` is a repeated join, which adds no grant.
     let Some(machine) = model.check_join(at, id, key, (public_key, &join.name))? else {
@@ -118,10 +122,10 @@ pub fn decide_join(model: &Model, applicant: &Applicant, join: &Join, now: Durat
 }
 
 /// Refuses a machine that could not work without IPv4, before its token is used up.
-pub fn check_family(applicant: &Applicant, request: &Request, new: &Machine) -> Result<(), Denial> {
+pub fn check_family(applicant: &Applicant, request: &Request, joining: &Machine) -> Result<(), Denial> {
     // `host` is the address or name that a new gateway states for itself. It is not checked here.
     let has_shown_ipv4 = applicant.source.is_ipv4() || request.host.is_some();
-    if !has_shown_ipv4 && new.grants.iter().any(needs_ipv4) {
+    if !has_shown_ipv4 && joining.grants.iter().any(needs_ipv4) {
         return Err(Denial::NeedsIpv4);
     }
     Ok(())
@@ -133,15 +137,21 @@ fn needs_ipv4(grant: &Grant) -> bool {
 }
 
 /// Refuses a gateway at the address of another one, before its token is used up. Raft would never admit it there.
-pub fn check_new_gateway(model: &Model, applicant: &Applicant, request: &Request, new: &Machine) -> Result<(), Denial> {
-    let Some(gateway) = new.gateway() else { return Ok(()) };
+pub fn check_new_gateway(
+    model: &Model,
+    applicant: &Applicant,
+    request: &Request,
+    joining: &Machine,
+) -> Result<(), Denial> {
+    let Some(gateway) = joining.gateway() else { return Ok(()) };
     // Several gateways may share a DNS name.
     let host = request.host.clone().unwrap_or_else(|| applicant.source.to_string());
     if host.parse::<IpAddr>().is_err() {
         return Ok(());
     }
 
-    match sites(model).into_iter().find(|site| site.host == host && site.machine.gateway() != Some(gateway)) {
+    match trusted_gateways(model).into_iter().find(|site| site.host == host && site.machine.gateway() != Some(gateway))
+    {
         Some(site) => Err(Denial::AddressInUse { name: site.machine.name, host }),
         None => Ok(()),
     }
@@ -150,7 +160,7 @@ pub fn check_new_gateway(model: &Model, applicant: &Applicant, request: &Request
 /// The gateway that answers.
 #[derive(Debug, Clone, Copy)]
 pub struct Responder {
-    /// The key of its CA for machines.
+    /// The fingerprint of the key of its CA for machines.
     pub issuer: Fingerprint,
     pub certificate_lifetime_s: u32,
     /// All controllers have had the time to load its CAs. Before that, it replaces no certificate that still works.
@@ -167,7 +177,7 @@ pub struct Decision {
 /// The certificates of a machine after an answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Certificates {
-    /// Those that it holds.
+    /// Those that it holds, which this record describes.
     Keep(Issue),
     /// New ones. `host` is the address or name of a gateway, and empty for other machines.
     Issue { host: String },
@@ -190,42 +200,45 @@ impl Responder {
         };
 
         let network = self.network(model, machine);
-        if !has_issuer(&network, self.issuer) {
+        // Other gateways would refuse a certificate of a CA that the cluster does not list.
+        if !is_trusted_ca(&network, self.issuer) {
             return Err(Denial::UntrustedResponder);
         }
 
         let host = certified_host(&network, request, applicant.source);
         let certificates = match &request.held {
-            Some(held) if !self.replaces(held, &network, &host, now) => Certificates::Keep(held.clone()),
+            Some(held) if !self.needs_new_certificates(held, &network, &host, now) => Certificates::Keep(held.clone()),
             _ => Certificates::Issue { host },
         };
         Ok(Decision { network, certificates })
     }
 
     /// Whether a machine gets new certificates in place of those that it holds.
-    fn replaces(&self, held: &Issue, network: &Network, host: &str, now: Duration) -> bool {
-        let is_outdated = held.grants != network.own.grants || held.host != host;
-        if is_outdated || !has_issuer(network, held.issuer) {
+    fn needs_new_certificates(&self, held: &Issue, network: &Network, host: &str, now: Duration) -> bool {
+        let asking_machine = &network.own;
+        let is_outdated = held.grants != asking_machine.grants || held.host != host;
+        if is_outdated || !is_trusted_ca(network, held.issuer) {
             return true;
         }
+        // The held certificates still work, and other controllers may not accept this gateway's CAs yet.
         if !self.is_established {
             return false;
         }
 
         // A gateway changes to its own CA, so that the removal of another gateway cannot cut it off from the cluster.
-        let is_own_machine = own_site(network).is_some_and(|site| site.issuer == self.issuer);
-        if is_own_machine && held.issuer != self.issuer {
+        let asks_own_gateway = gateway_on_asking_machine(network).is_some_and(|site| site.issuer == self.issuer);
+        if asks_own_gateway && held.issuer != self.issuer {
             return true;
         }
 
         // A renewal time is too late if a certificate that begins now would have an earlier one. Then the lifetime has
-        // been shortened, or the issuer's clock was ahead and the certificate is not valid yet.
+        // been shortened, or the signer's clock was ahead and the certificate is not valid yet.
         let is_due = held.renew_at < now.as_secs();
         let is_too_late = held.renew_at > renewal_time(now.as_secs(), self.certificate_lifetime_s);
         is_due || is_too_late
     }
 
-    /// The part of the state that a machine may know.
+    /// The part of the state that the asking machine, `own`, may know.
     fn network(&self, model: &Model, own: &Machine) -> Network {
         let config = model.config();
         let mut network = Network {
@@ -236,13 +249,14 @@ impl Responder {
             service: config.services.values().next().copied().unwrap_or(config.registration),
             registration: config.registration,
             certificate_lifetime_s: self.certificate_lifetime_s,
-            sites: sites(model),
+            sites: trusted_gateways(model),
             last_ports: Vec::new(),
             public_groups: Vec::new(),
             machines: Vec::new(),
         };
 
         let is_gateway = own.gateway().is_some();
+        // A group is a load-balanced address and port. `last_ports` has the ends of those groups that are port ranges.
         for (&group, &last_port) in model.last_ports() {
             if is_gateway || own.grants.contains(&Grant::Member { group }) {
                 network.last_ports.push((group, last_port));
@@ -258,23 +272,24 @@ impl Responder {
     }
 }
 
-fn has_issuer(network: &Network, issuer: Fingerprint) -> bool {
-    network.sites.iter().any(|site| site.issuer == issuer)
+/// Whether a trusted gateway has the CA with this fingerprint.
+fn is_trusted_ca(network: &Network, ca: Fingerprint) -> bool {
+    network.sites.iter().any(|site| site.issuer == ca)
 }
 
-/// The gateway of the asking machine, once that gateway has published its issuer.
-fn own_site(network: &Network) -> Option<&Site> {
+/// The gateway that runs on the asking machine, once that gateway has published its CAs.
+fn gateway_on_asking_machine(network: &Network) -> Option<&Site> {
     network.sites.iter().find(|site| site.machine == network.own)
 }
 
 /// The address or name in the certificate of a gateway's controller. Empty for other machines.
 ///
-/// Once the gateway has published a host with its issuer, the cluster's record decides, whatever the request says.
+/// Once the gateway has published a host with its CAs, the cluster's record decides, whatever the request says.
 fn certified_host(network: &Network, request: &Request, source: IpAddr) -> String {
     if network.own.gateway().is_none() {
         return String::new();
     }
-    if let Some(published) = own_site(network) {
+    if let Some(published) = gateway_on_asking_machine(network) {
         return published.host.clone();
     }
     if let Some(wanted) = &request.host {
@@ -288,19 +303,19 @@ fn certified_host(network: &Network, request: &Request, source: IpAddr) -> Strin
     source.to_string()
 }
 
-/// The gateways that have an issuer and a trusted machine.
-fn sites(model: &Model) -> Vec<Site> {
+/// The gateways that have published CAs, and have a trusted machine.
+fn trusted_gateways(model: &Model) -> Vec<Site> {
     let machines: Vec<_> = model.trusted_machines().filter(|machine| machine.gateway().is_some()).collect();
     let mut sites = Vec::new();
-    for (id, issuer) in model.issuers() {
+    for (id, published) in model.issuers() {
         let Some(&machine) = machines.iter().find(|machine| machine.gateway() == Some(id)) else { continue };
         let Some(gateway) = model.gateway(id) else { continue };
         sites.push(Site {
             machine: machine.clone(),
-            host: issuer.host.clone(),
-            issuer: issuer.fingerprint,
+            host: published.host.clone(),
+            issuer: published.fingerprint,
             gateway: gateway.unicast,
-            has_one_address: issuer.has_one_address,
+            has_one_address: published.has_one_address,
             is_drained: model.is_gateway_drained(id),
         });
     }

@@ -78,7 +78,7 @@ pub(super) fn parse_key(pem: &str) -> io::Result<KeyPair> {
 }
 
 /// The fields that all certificates have. `validity` is in seconds since the Unix epoch.
-fn params(name: &str, validity: Range<u64>) -> CertificateParams {
+fn common_params(name: &str, validity: Range<u64>) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -98,7 +98,7 @@ fn create_authority(directory: &Path, purpose: &str) -> io::Result<()> {
 
     // The random part tells the CAs of different sites apart.
     let name = format!("{SITE_AUTHORITY}{:08x} {purpose}", random_u64() as u32);
-    let mut params = params(&name, AUTHORITY_VALIDITY);
+    let mut params = common_params(&name, AUTHORITY_VALIDITY);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
     let key = parse_key(&create_key(&file.with_extension("key"))?)?;
@@ -122,7 +122,7 @@ fn sign(
     names: Vec<SanType>,
     validity: Range<u64>,
 ) -> Result<String, rcgen::Error> {
-    let mut params = params(&machine.name, validity);
+    let mut params = common_params(&machine.name, validity);
     params.subject_alt_names = names;
     Ok(params.signed_by(&PublicKey(machine.public_key), authority)?.pem())
 }
@@ -167,6 +167,7 @@ impl SiteIssuer {
         unix_s: u64,
     ) -> Result<(Issue, Vec<(String, String)>), rcgen::Error> {
         let lifetime = u64::from(self.lifetime_s);
+        // A short-lived certificate is backdated by a sixth of its life at most, so that most of it remains.
         let start = unix_s.saturating_sub(MAX_BACKDATED_S.min(lifetime / 6));
         let validity = start..start + lifetime;
 
@@ -190,7 +191,8 @@ impl SiteIssuer {
     }
 }
 
-/// The time at which a certificate that is valid from `start_s` on is renewed, in seconds since the Unix epoch.
+/// The time at which a certificate that is valid from `start_s` on is renewed, in seconds since the Unix epoch: after
+/// two thirds of its life.
 pub(super) fn renewal_time(start_s: u64, lifetime_s: u32) -> u64 {
     start_s + u64::from(lifetime_s) * 2 / 3
 }

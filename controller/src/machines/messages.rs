@@ -57,7 +57,8 @@ pub struct TunnelReport {
     pub received: u64,
 }
 
-/// The circumstances of a machine's certificates. It gets new ones when any of them changes.
+/// The record of how a machine's certificates were issued. The machine sends it back with each request, and gets new
+/// certificates when one of these values no longer holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issue {
     /// The key of the CA that has issued them.
@@ -65,7 +66,7 @@ pub struct Issue {
     /// When they are renewed, in seconds since the Unix epoch.
     pub renew_at: u64,
     pub grants: Grants,
-    /// That of a site, or else empty.
+    /// The address or name in the certificate of a gateway's controller; empty for other machines.
     pub host: String,
 }
 
