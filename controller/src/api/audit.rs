@@ -120,17 +120,17 @@ pub(crate) fn dry_run() -> Option<DryRun> {
     ACTIVE_CALL.try_with(|call| call.dry_run.clone()).ok().flatten()
 }
 
-/// Describes the command for the audit log. Services call it only where they may reject a command before they propose
-/// it.
-pub(crate) fn describe_command(store: &Store<Replicated>, command: &Command) {
+/// Makes this command the description in the audit log's entry for the call in progress, unless that has one. A
+/// proposal does this by itself, so services need it only where they may reject a command before they propose it.
+pub(crate) fn note_command(store: &Store<Replicated>, command: &Command) {
     let lacks_description = ACTIVE_CALL.try_with(|call| call.description.lock().is_empty()) == Ok(true);
     if lacks_description {
-        describe_change(&store.read(|r| describe(r, command)));
+        note_change(&store.read(|r| describe(r, command)));
     }
 }
 
 /// Describes the change in progress for the audit log. Only the first description counts.
-pub(crate) fn describe_change(text: &str) {
+pub(crate) fn note_change(text: &str) {
     // Fails outside of an operator's call, which has no log entry.
     let _ = ACTIVE_CALL.try_with(|call| {
         let mut description = call.description.lock();

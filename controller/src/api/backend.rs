@@ -25,7 +25,7 @@ pub(super) const FORMAT_TOO_OLD: &str = "the cluster's format lacks this while a
     release; `dmux get nodes` shows which to start or upgrade";
 
 /// Waits until this replica has all changes that any controller has acknowledged before.
-pub(crate) async fn up_to_date(store: &Store<Replicated>, within: Duration) -> Result<(), Status> {
+pub(crate) async fn catch_up_with_cluster(store: &Store<Replicated>, within: Duration) -> Result<(), Status> {
     wait_for_quorum(store, within).await?;
     let unconfirmed = |error| Status::unavailable(format!("{error}; nothing is changed"));
     store.linearizable(within).await.map(drop).map_err(unconfirmed)
@@ -66,8 +66,8 @@ pub(crate) async fn require_format(store: &Store<Replicated>, needed: Level) -> 
     Err(Status::failed_precondition(FORMAT_TOO_OLD))
 }
 
-/// Sends a request to the actor, which answers at once.
-pub(crate) async fn actor<T>(
+/// Sends a request to the actor, and waits for its answer. `question` makes the request from the channel for that.
+pub(crate) async fn ask_actor<T>(
     inputs: &mpsc::Sender<Input>,
     question: impl FnOnce(oneshot::Sender<T>) -> Input,
 ) -> Result<T, Status> {

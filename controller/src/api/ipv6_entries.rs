@@ -97,7 +97,8 @@ async fn compare(session: &Session, inputs: &mpsc::Sender<Input>, lookup: Lookup
     let in_switch = io::best_entry(session, &lookup).await.map_err(NoProof::unreadable)?;
 
     let keys = lookup.keys().to_vec();
-    let (planned, _clock) = backend::actor(inputs, |reply| Input::Membership(Membership::Planned(keys, reply))).await?;
+    let (planned, _clock) =
+        backend::ask_actor(inputs, |reply| Input::Membership(Membership::Planned(keys, reply))).await?;
     let planned: BTreeMap<_, _> = planned.into_iter().flatten().map(|entry| (entry.key(), entry)).collect();
 
     Ok(proof_of(&lookup, in_switch, lookup.best(|key| planned.get(key).copied())))

@@ -25,9 +25,9 @@ use crate::switch::io;
 impl DmuxService {
     fn explainer(&self) -> explain::Explainer<'_> {
         explain::Explainer {
-            config: self.current.borrow().clone(),
+            config: self.current_config.borrow().clone(),
             store: &self.store,
-            state: &self.state,
+            known_state: &self.known_state,
             inputs: &self.inputs,
             session: self.session(),
             client_seen: self.client_seen,
@@ -40,7 +40,7 @@ impl DmuxService {
     /// What the actor, the controller's central task, has observed of gateways and protocol routers. It is not
     /// replicated.
     async fn local_state(&self) -> Result<LocalState, Status> {
-        backend::actor(&self.inputs, Input::Local).await
+        backend::ask_actor(&self.inputs, Input::Local).await
     }
 
     /// The registered protocol routers. If the switch gives no packet counts, also a sentence for the answer's field
@@ -57,7 +57,7 @@ impl DmuxService {
 
         let counters = counters.unwrap_or_default();
         let known = list::RouterContext { local: self.local_state().await?, counters, now_ms: self.wall.unix_ms() };
-        Ok((list::routers(self.state.clone(), known), silent))
+        Ok((list::routers(self.known_state.clone(), known), silent))
     }
 
     /// The round-trip times between all gateways, or those from and to the gateway that the request names.
@@ -114,7 +114,7 @@ impl Dmux for DmuxService {
 
     async fn get_config(&self, request: Request<GetRequest>) -> Result<Response<v1::Config>, Status> {
         if request.get_ref().up_to_date {
-            backend::up_to_date(&self.store, self.proposal_deadline()).await?;
+            backend::catch_up_with_cluster(&self.store, self.proposal_deadline()).await?;
         }
         Ok(Response::new(config::get(&self.store)))
     }

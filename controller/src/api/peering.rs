@@ -32,7 +32,7 @@ const MAX_VALID_FOR: Duration = Duration::from_hours(30 * 24);
 
 /// The implementation of the `Peering` service.
 pub(super) struct PeersService {
-    pub service: Arc<DmuxService>,
+    pub controller: Arc<DmuxService>,
 }
 
 fn status_of(PeeringRefusal { reason, text }: PeeringRefusal) -> Status {
@@ -47,8 +47,8 @@ fn non_empty(text: String) -> Option<String> {
 impl PeersService {
     /// Waits for the latest state, and checks that the cluster can peer.
     async fn check_can_peer(&self) -> Result<(), Status> {
-        let store = &self.service.store;
-        backend::up_to_date(store, self.service.proposal_deadline()).await?;
+        let store = &self.controller.store;
+        backend::catch_up_with_cluster(store, self.controller.proposal_deadline()).await?;
         // All controllers must support the format version that has peering.
         backend::require_format(store, Level::V21).await.map_err(|status| Status::unavailable(status.message()))?;
 
@@ -61,29 +61,29 @@ impl PeersService {
 
     /// Proposes a change, and waits until this replica has it.
     async fn change(&self, change: PeeringChange) -> Result<(), Status> {
-        let DmuxService { store, wall, .. } = &*self.service;
-        let within = self.service.proposal_deadline();
+        let DmuxService { store, wall, .. } = &*self.controller;
+        let within = self.controller.proposal_deadline();
         propose(store, change.at(wall.unix_ms()), within).await?;
-        backend::up_to_date(store, within).await
+        backend::catch_up_with_cluster(store, within).await
     }
 
     /// The id and the latest settings of the peer with this name.
     async fn find_peer(&self, name: &str) -> Result<(ClusterId, PeerSettings), Status> {
-        let store = &self.service.store;
-        backend::up_to_date(store, self.service.proposal_deadline()).await?;
+        let store = &self.controller.store;
+        backend::catch_up_with_cluster(store, self.controller.proposal_deadline()).await?;
         let found = store.read(|r| r.peer_named(name).map(|peer| (peer.description.cluster, peer.settings.clone())));
         found.ok_or_else(|| Status::not_found(format!("there is no peer {name:?}; `dmux get peers` lists all")))
     }
 
     /// The answer to a call that has changed this peer.
     fn changed_peer(&self, id: ClusterId) -> Result<Response<v1::Peer>, Status> {
-        let peer = self.service.store.read(|r| r.peer(id).map(|peer| self.service.peer_message(r, peer)));
+        let peer = self.controller.store.read(|r| r.peer(id).map(|peer| self.controller.peer_message(r, peer)));
         peer.map(Response::new).ok_or_else(|| Status::aborted("the peer was removed meanwhile"))
     }
 
     /// Counts the refusal of a token for the metrics, and returns its status.
     fn refuse_token(&self, refusal: PeeringRefusal) -> Status {
-        self.service.peering.count_refusal(&refusal);
+        self.controller.peering.count_refusal(&refusal);
         status_of(refusal)
     }
 }
@@ -113,7 +113,7 @@ impl Peering for PeersService {
         }
 
         self.check_can_peer().await?;
-        let (token, change) = self.service.peering.invite(valid_for, non_empty(name)).map_err(status_of)?;
+        let (token, change) = self.controller.peering.invite(valid_for, non_empty(name)).map_err(status_of)?;
         self.change(change).await?;
         Ok(Response::new(v1::Invitation { token: token.text(), expires_at_ms: token.expires_at }))
     }
@@ -122,10 +122,11 @@ impl Peering for PeersService {
         let v1::AcceptPeerRequest { token, name } = request.into_inner();
         let token = Token::parse(&token).map_err(|refusal| self.refuse_token(refusal))?;
         let name = non_empty(name);
-        audit::describe_change(&format!("peer {}: token accepted", name.as_ref().unwrap_or(&token.name)));
+        audit::note_change(&format!("peer {}: token accepted", name.as_ref().unwrap_or(&token.name)));
 
         self.check_can_peer().await?;
-        let change = self.service.peering.accept(&token, name).await.map_err(|refusal| self.refuse_token(refusal))?;
+        let change =
+            self.controller.peering.accept(&token, name).await.map_err(|refusal| self.refuse_token(refusal))?;
         self.change(change).await?;
         self.changed_peer(token.cluster)
     }
@@ -152,7 +153,7 @@ impl Peering for PeersService {
 
     async fn get_peers(&self, _: Request<GetRequest>) -> Result<Response<v1::Peers>, Status> {
         let mut peers: Vec<_> =
-            self.service.store.read(|r| r.peers().map(|peer| self.service.peer_message(r, peer)).collect());
+            self.controller.store.read(|r| r.peers().map(|peer| self.controller.peer_message(r, peer)).collect());
         peers.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Response::new(v1::Peers { peers }))
     }

@@ -57,7 +57,7 @@ pub(crate) async fn propose(
     command: Command,
     within: Duration,
 ) -> Result<(u64, Reply), Status> {
-    audit::describe_command(store, &command);
+    audit::note_command(store, &command);
     if let Some(dry_run) = audit::dry_run() {
         return Err(dry_run.try_command(store, command).await);
     }

@@ -51,39 +51,39 @@ use crate::machines::SiteIssuer;
 
 impl DmuxService {
     /// Serves until a listener fails. `remote` is there if the remote API is configured. `issuer` is there if this
-    /// gateway has CAs for machines that join with a token, and comes with the socket for those machines. `offered`
-    /// passes the services to the actor, which serves them to controllers of earlier releases.
+    /// gateway has CAs for machines that join with a token, and comes with the socket for those machines.
+    /// `for_earlier_releases` passes the services to the actor, which serves them to controllers of those releases.
     pub(crate) async fn serve(
         self,
         (listener, remote, issuer): (TcpListener, Option<Remote>, Option<(TcpListener, SiteIssuer)>),
-        offered: PeerServices,
+        for_earlier_releases: PeerServices,
         registry: RegistryService,
         access: AccessService,
         groups: GroupsService,
     ) {
-        let service = Arc::new(self);
+        let controller = Arc::new(self);
         let groups = Arc::new(groups);
-        let DmuxService { current, store, wall, inputs, audit_log, .. } = &*service;
-        let audit = AuditLayer::new(current, store.clone(), wall, inputs.clone(), audit_log.clone());
+        let DmuxService { current_config, store, wall, inputs, audit_log, .. } = &*controller;
+        let audit = AuditLayer::new(current_config, store.clone(), wall, inputs.clone(), audit_log.clone());
 
         // These tasks end with this function.
         let mut background = JoinSet::new();
         background.spawn(FlowCensusTask::new(&groups).run());
         background.spawn(EndedFlowsTask::new(&groups).run());
-        background.spawn(table_sizes::follow(service.clone()));
-        background.spawn(status::refresh(service.clone()));
+        background.spawn(table_sizes::follow(controller.clone()));
+        background.spawn(status::refresh(controller.clone()));
         if let Some((socket, issuer)) = issuer {
-            background.spawn(super::machines::listener::serve(service.clone(), groups.clone(), socket, issuer));
+            background.spawn(super::machines::listener::serve(controller.clone(), groups.clone(), socket, issuer));
         }
 
         // `mount` serves the other controllers, over Raft's connections. Their calls pass no layers, because the
         // controller that forwards a call has checked and logged it.
-        let services = all_services(&service, groups, registry, access);
+        let services = all_services(&controller, groups, registry, access);
         store.mount(services.clone());
-        offered.offer(services.clone());
+        for_earlier_releases.offer(services.clone());
 
         let services = with_reflection(services);
-        let local = serve_local(listener, services.clone(), current.clone(), audit.clone());
+        let local = serve_local(listener, services.clone(), current_config.clone(), audit.clone());
         match remote {
             Some(remote) => tokio::select! {
                 () = local => {}
@@ -95,30 +95,30 @@ impl DmuxService {
 }
 
 fn all_services(
-    service: &Arc<DmuxService>,
+    controller: &Arc<DmuxService>,
     groups: Arc<GroupsService>,
     registry: RegistryService,
     access: AccessService,
 ) -> Routes {
-    let metanets = MetanetApi::new(service.store.clone(), service.config.gateway_id(), service.inputs.clone());
+    let metanets = MetanetApi::new(controller.store.clone(), controller.config.gateway_id(), controller.inputs.clone());
     let nodes = NodesService {
-        config: service.config.clone(),
-        store: service.store.clone(),
-        wall: service.wall.clone(),
-        within: service.proposal_deadline(),
-        expiries: service.expiries.clone(),
-        status: service.status.clone(),
-        inputs: service.inputs.clone(),
-        clocks: service.clocks.clone(),
+        config: controller.config.clone(),
+        store: controller.store.clone(),
+        wall: controller.wall.clone(),
+        proposal_deadline: controller.proposal_deadline(),
+        expiries: controller.expiries.clone(),
+        status_memory: controller.status_memory.clone(),
+        inputs: controller.inputs.clone(),
+        clocks: controller.clocks.clone(),
     };
-    let machines = MachinesService { cluster: groups.clone(), status: service.status.clone() };
-    let tables = Arc::new(TablesService { cluster: groups.clone(), own: service.user_tables.clone() });
+    let machines = MachinesService { cluster: groups.clone(), status_memory: controller.status_memory.clone() };
+    let tables = Arc::new(TablesService { cluster: groups.clone(), own: controller.user_tables.clone() });
     let settings = SettingsService::new(groups.clone(), tables.clone());
 
-    Routes::new(DmuxServer::from_arc(service.clone()))
+    Routes::new(DmuxServer::from_arc(controller.clone()))
         .add_service(MachinesServer::new(machines))
         .add_service(FiltersServer::from_arc(groups.clone()))
-        .add_service(PeeringServer::new(PeersService { service: service.clone() }))
+        .add_service(PeeringServer::new(PeersService { controller: controller.clone() }))
         .add_service(RegistryServer::new(registry))
         .add_service(AccessServer::new(access))
         .add_service(GroupsServer::from_arc(groups))

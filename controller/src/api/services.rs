@@ -37,12 +37,13 @@ use crate::replicated::Replicated;
 use crate::switch::counters::RedCounters;
 use crate::switch::user_tables::UserTables;
 
-/// The state of the `Dmux` service, whose calls are in `operator.rs`. The `Peering` service shares it.
+/// The state of the `Dmux` service, whose calls are in `operator.rs`. It has handles to all parts of the
+/// controller, so the `Peering` service, the checks of `dmux status` and background tasks share it as `controller`.
 pub(crate) struct DmuxService {
     /// The configuration at the start, for the keys that no reload changes.
     pub config: Arc<ControllerConfig>,
     /// The configuration after the last reload.
-    pub current: watch::Receiver<Arc<ConfigFile>>,
+    pub current_config: watch::Receiver<Arc<ConfigFile>>,
     /// This controller's Raft node, with its replica of the cluster's state.
     pub store: Store<Replicated>,
     /// The P4Runtime session with this gateway's switch; `None` without one.
@@ -58,7 +59,7 @@ pub(crate) struct DmuxService {
     /// The figures that the actor has last published.
     pub snapshot: watch::Receiver<Snapshot>,
     /// The replica, together with the registrations that were accepted without a quorum.
-    pub state: KnownState,
+    pub known_state: KnownState,
     /// A drain of this gateway that the cluster has not recorded yet.
     pub local_drain: LocalDrain,
     pub audit_log: AuditLog,
@@ -70,7 +71,7 @@ pub(crate) struct DmuxService {
     pub probes: Probes,
     pub wall: WallClock,
     /// The tables and digests of the switch's program, by id.
-    pub tables: BTreeSet<u32>,
+    pub program_table_ids: BTreeSet<u32>,
     /// Keeps the entries of users' own P4 tables in the switch.
     pub user_tables: Arc<UserTables>,
     pub is_tofino: bool,
@@ -81,7 +82,7 @@ pub(crate) struct DmuxService {
     /// The state of the routes that this gateway advertises.
     pub announcement: OwnAnnouncement,
     /// What background tasks have observed for `dmux status`.
-    pub status: Arc<StatusMemory>,
+    pub status_memory: Arc<StatusMemory>,
     /// The connections to other operators' clusters.
     pub peering: Peering,
 }
@@ -103,7 +104,7 @@ pub(crate) struct AccessService {
     /// The gateway of this controller.
     pub gateway: GatewayId,
     /// The configuration after the last reload.
-    pub current: watch::Receiver<Arc<ConfigFile>>,
+    pub current_config: watch::Receiver<Arc<ConfigFile>>,
     /// The session with this gateway's switch; `None` without one.
     pub session: watch::Receiver<Option<Session>>,
     pub red_counters: RedCounters,
@@ -113,7 +114,7 @@ pub(crate) struct AccessService {
     pub renewals: LeaseRenewals,
     pub inputs: mpsc::Sender<Input>,
     /// Deadline of a proposal, and of the provisioning of the switch.
-    pub within: Duration,
+    pub proposal_deadline: Duration,
 }
 
 /// The state of the `Groups` and `Filters` services, whose calls are in `groups/`. The services for machines, settings
@@ -121,22 +122,22 @@ pub(crate) struct AccessService {
 pub(crate) struct GroupsService {
     pub gateway: GatewayId,
     /// The configuration after the last reload.
-    pub current: watch::Receiver<Arc<ConfigFile>>,
+    pub current_config: watch::Receiver<Arc<ConfigFile>>,
     pub snapshot: watch::Receiver<Snapshot>,
     pub store: Store<Replicated>,
     pub session: watch::Receiver<Option<Session>>,
     pub inputs: mpsc::Sender<Input>,
     pub wall: WallClock,
     /// Deadline of a proposal.
-    pub within: Duration,
+    pub proposal_deadline: Duration,
 }
 
 impl GroupsService {
     /// Sends a request to the part of the actor that keeps the members of groups, and waits for its answer.
-    pub(super) async fn request_members<T>(
+    pub(super) async fn ask_actor_about_members<T>(
         &self,
         request: impl FnOnce(oneshot::Sender<T>) -> Membership,
     ) -> Result<T, Status> {
-        backend::actor(&self.inputs, |reply| Input::Membership(request(reply))).await
+        backend::ask_actor(&self.inputs, |reply| Input::Membership(request(reply))).await
     }
 }

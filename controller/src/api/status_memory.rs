@@ -71,7 +71,7 @@ pub(crate) struct StatusMemory {
     /// The last result of [`seen_certificates`](Self::seen_certificates), for the metrics.
     pub(crate) certificates: Mutex<Vec<Expiry>>,
     /// The last report of this site's agent, with the time of its arrival.
-    pub(super) agent: Mutex<Option<(Instant, Report)>>,
+    pub(super) agent_report: Mutex<Option<(Instant, Report)>>,
     /// What has come with that report, such as the results of the agent's checks.
     pub(super) agent_additions: Mutex<Additions>,
 }
@@ -84,7 +84,8 @@ impl StatusMemory {
         store: &Store<Replicated>,
         unix: Duration,
     ) -> Vec<Expiry> {
-        let from_actor = tokio::time::timeout(ACTOR_DEADLINE, super::backend::actor(inputs, Input::Certificates)).await;
+        let from_actor =
+            tokio::time::timeout(ACTOR_DEADLINE, super::backend::ask_actor(inputs, Input::Certificates)).await;
         let Ok(Ok(mut all)) = from_actor else { return self.certificates.lock().clone() };
 
         // Expired certificates, revoked keys and removed peers need no warning any more.

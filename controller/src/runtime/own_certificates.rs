@@ -27,9 +27,9 @@ impl OwnCertificates {
             operators: OwnCertificate::new(CertificateUse::Operators),
         };
         let warnings = [
-            own.replace_for_cluster(config, wall)?,
-            own.replace_for_switch(config, wall)?,
-            own.replace_for_operators(config, wall)?,
+            own.accept_new_for_cluster(config, wall)?,
+            own.accept_new_for_switch(config, wall)?,
+            own.accept_new_for_operators(config, wall)?,
         ];
         Ok((own, warnings.into_iter().flatten().collect()))
     }
@@ -39,7 +39,7 @@ impl OwnCertificates {
     ///
     /// # Errors
     /// The files are invalid, or the current certificate is better.
-    pub(super) fn replace_for_cluster(
+    pub(super) fn accept_new_for_cluster(
         &mut self,
         config: &ControllerConfig,
         wall: &WallClock,
@@ -52,7 +52,7 @@ impl OwnCertificates {
     }
 
     /// The same for the certificate that the switch sees.
-    pub(super) fn replace_for_switch(
+    pub(super) fn accept_new_for_switch(
         &mut self,
         config: &ControllerConfig,
         wall: &WallClock,
@@ -64,7 +64,7 @@ impl OwnCertificates {
     }
 
     /// The same for the certificate that remote operators see.
-    pub(super) fn replace_for_operators(
+    pub(super) fn accept_new_for_operators(
         &mut self,
         config: &ControllerConfig,
         wall: &WallClock,

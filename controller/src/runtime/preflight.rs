@@ -25,7 +25,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub fn check(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> {
     let wall = WallClock::system();
     // `ControllerConfig` has no keys for peering or IPv6, so this assumes no `[peering.tls]`, and IPv6 clients.
-    let LoadedFiles { mut warnings, expiries, pipeline, .. } = LoadedFiles::of(config, None, true, &wall)?;
+    let peering_tls = None;
+    let has_ipv6 = true;
+    let LoadedFiles { mut warnings, expiries, pipeline, .. } = LoadedFiles::of(config, peering_tls, has_ipv6, &wall)?;
     // A certificate that has expired has its warning already.
     if warnings.is_empty() {
         warnings.extend(expiries.iter().filter_map(|expiry| expiry.warning(wall.now())));

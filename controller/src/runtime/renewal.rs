@@ -59,7 +59,7 @@ impl CertificateRenewal {
 
             // The reloaded configuration may name other files.
             self.config = current.borrow_and_update().clone();
-            files = disk::in_this_task(|| watch(&self.config));
+            files = disk::in_this_task(|| watch_files(&self.config));
             if let Err(error) = self.renew().await {
                 tracing::warn!(%error, "the new certificate is unusable: the previous one stays in use");
             }
@@ -90,7 +90,7 @@ impl CertificateRenewal {
     }
 
     fn renew_cluster(&self) -> Result<(), ControllerError> {
-        warn(self.own().replace_for_cluster(&self.config, &self.wall)?);
+        warn(self.own().accept_new_for_cluster(&self.config, &self.wall)?);
         match store_config(&self.config, Start::Existing)?.tls {
             Some(tls) => Ok(self.store.renew_tls(&tls)?),
             None => Ok(()),
@@ -99,7 +99,7 @@ impl CertificateRenewal {
 
     fn renew_remote(&self) -> Result<(), ControllerError> {
         if let (Some(renewed), Some(remote)) = (&self.remote, &self.config.api.remote) {
-            warn(self.own().replace_for_operators(&self.config, &self.wall)?);
+            warn(self.own().accept_new_for_operators(&self.config, &self.wall)?);
             let (identity, _) = operator_api_identity(remote, &self.wall)?;
             renewed.send_replace(identity);
         }
@@ -107,7 +107,7 @@ impl CertificateRenewal {
     }
 
     fn renew_switch(&self) -> Result<(), ControllerError> {
-        warn(self.own().replace_for_switch(&self.config, &self.wall)?);
+        warn(self.own().accept_new_for_switch(&self.config, &self.wall)?);
         self.switch.send_replace(switch_target(&self.config)?);
         Ok(())
     }
@@ -128,7 +128,7 @@ fn warn(warnings: impl IntoIterator<Item = String>) {
 }
 
 /// The state of all configured certificates and keys before they are loaded.
-pub(super) fn watch(config: &ConfigFile) -> FileWatch {
+pub(super) fn watch_files(config: &ConfigFile) -> FileWatch {
     let cluster = config.cluster.tls.iter().flat_map(|tls| [&tls.cert, &tls.key, &tls.ca]);
     let switch = config.switch.tls.iter().flat_map(|tls| [&tls.cert, &tls.key, &tls.ca]);
     let remote = config.api.remote.iter().flat_map(|remote| [&remote.cert, &remote.key, &remote.ca]);

@@ -26,7 +26,7 @@ use crate::random::random_bytes;
 pub(super) async fn start(mut file: ConfigFile, started_by: Start) -> Result<Controller, ControllerError> {
     let wall = WallClock::system();
     // The watch begins before the files are read, so that a certificate which is replaced meanwhile is noticed.
-    let certificate_files = renewal::watch(&file);
+    let certificate_files = renewal::watch_files(&file);
     let LoadedFiles { pipeline, mut authorities, own, expiries, .. } = load_files(&file, &wall)?;
     // The key of the cookies by which routers and hosts prove that they receive at their addresses.
     let secret = random_bytes().ok_or(ControllerError::Random)?;
@@ -67,11 +67,11 @@ pub(super) async fn start(mut file: ConfigFile, started_by: Start) -> Result<Con
         expiries: Arc::new(RwLock::new(expiries)),
         local_drain,
     };
-    let (handles, ends) = wiring::connect(&shared, switch_target, listeners.peering_files.network());
+    let (handles, channel_ends) = wiring::connect(&shared, switch_target, listeners.peering_files.network());
     let replaces = if let Start::Join { replaces, .. } = started_by { replaces } else { None };
     let resources =
         Resources { listeners, certificate_files, own_certificates: own, authorities, secret, audit_log, replaces };
-    let tasks = tasks::spawn_all(&shared, &handles, ends, resources);
+    let tasks = tasks::spawn_all(&shared, &handles, channel_ends, resources);
 
     let Shared { config, current, store, status, .. } = shared;
     let configuration = Configuration { current, actor: handles.inputs, status };

@@ -39,7 +39,8 @@
 //! | operator API, metrics | serve the gRPC calls and the machines that join; serve Prometheus |
 //! | BGP speaker | announces this gateway's prefixes, if `routing.announce` is set |
 //!
-//! A task gets `config`, the configuration at the start, for keys that no reload changes, and `current` for the others.
+//! A task gets `config`, the configuration at the start, for keys that no reload changes. For the others it
+//! subscribes to `current`, the configuration after the last reload.
 
 use std::sync::Arc;
 
@@ -87,15 +88,18 @@ pub(super) struct Resources {
 }
 
 /// Spawns all tasks. A task of the result that ends returns its name.
+///
+/// Each task gets clones from `shared`, the state that several use, and from `handles`, by which it reaches other
+/// tasks. The items of `channel_ends` and `resources` each move into one task.
 pub(super) fn spawn_all(
     shared: &Shared,
     handles: &Handles,
-    ends: ChannelEnds,
+    channel_ends: ChannelEnds,
     resources: Resources,
 ) -> JoinSet<&'static str> {
     let Resources { listeners, certificate_files, own_certificates, authorities, secret, audit_log, replaces } =
         resources;
-    let actor = Actor::new(shared.config.clone(), shared.store.clone(), authorities, secret, ends.actor);
+    let actor = Actor::new(shared.config.clone(), shared.store.clone(), authorities, secret, channel_ends.actor);
     let outputs = actor.outputs();
     let certificate_renewal = CertificateRenewal {
         config: shared.current.borrow().clone(),
@@ -104,22 +108,22 @@ pub(super) fn spawn_all(
         expiries: shared.expiries.clone(),
         own: Mutex::new(own_certificates),
         remote: listeners.remote_identity,
-        switch: ends.switch_target,
+        switch: channel_ends.switch_target,
         actor: handles.inputs.clone(),
         status: shared.status.clone(),
     };
 
     let mut spawner = Spawner { shared, handles, actor: &outputs, tasks: JoinSet::new() };
     if let Some(listener) = listeners.metrics {
-        spawner.metrics(listener);
+        spawner.spawn_metrics(listener);
     }
-    spawner.certificates(certificate_renewal, certificate_files, listeners.operator_recheck);
-    spawner.switch(ends.switch_session, ends.cut_off);
-    spawner.spawn("actor", actor.run(ends.inputs));
-    spawner.routing();
+    spawner.spawn_certificates(certificate_renewal, certificate_files, listeners.operator_recheck);
+    spawner.spawn_switch(channel_ends.switch_session, channel_ends.all_wan_ports_down);
+    spawner.spawn("actor", actor.run(channel_ends.inputs));
+    spawner.spawn_routing();
 
     let (change_feed, subscriptions) = ChangeFeed::new(shared.store.clone(), handles.events.clone());
-    spawner.operator_api(listeners.api, audit_log, subscriptions);
+    spawner.spawn_operator_api(listeners.api, audit_log, subscriptions);
     let peering = listeners.peering_files.run(
         handles.peering.clone(),
         shared.config.gateway_id(),
@@ -129,7 +133,7 @@ pub(super) fn spawn_all(
     spawner.spawn("peering", peering);
     spawner.spawn("watchers' task", change_feed.run());
 
-    spawner.cluster(ends.cluster, replaces);
+    spawner.spawn_cluster(channel_ends.cluster, replaces);
     spawner.tasks
 }
 
@@ -151,7 +155,7 @@ impl Spawner<'_> {
     }
 
     /// The HTTP server for Prometheus.
-    fn metrics(&mut self, listener: TcpListener) {
+    fn spawn_metrics(&mut self, listener: TcpListener) {
         let current = self.shared.current.subscribe();
         let store = self.shared.store.clone();
         let status = self.shared.status.clone();
@@ -163,8 +167,9 @@ impl Spawner<'_> {
         let render = move || {
             let config = current.borrow().clone();
             // The certificates that this controller has loaded, and those that others have presented to it.
-            let expiries = [expiries.read().clone(), status.certificates.lock().clone()].concat();
-            metrics::scrape(&config, &store, &snapshot, &announcement, &expiries, clocks.borrow().own)
+            let all_expiries = [expiries.read().clone(), status.certificates.lock().clone()].concat();
+            let own_clock_offset = clocks.borrow().own;
+            metrics::scrape(&config, &store, &snapshot, &announcement, &all_expiries, own_clock_offset)
                 + &metrics::disk(&status, &store)
                 + &metrics::findings(&status)
                 + &metrics::peers::peers(&store, &peering)
@@ -177,7 +182,7 @@ impl Spawner<'_> {
 
     /// The tasks that load replaced certificates, warn of expiring ones, and refuse revoked ones. After a
     /// revocation, `operator_recheck` makes the remote operator API check its open connections again.
-    fn certificates(&mut self, renewal: CertificateRenewal, files: FileWatch, operator_recheck: Recheck) {
+    fn spawn_certificates(&mut self, renewal: CertificateRenewal, files: FileWatch, operator_recheck: Recheck) {
         let Shared { config, current, store, wall, expiries, .. } = self.shared;
         self.spawn("renewal of certificates", renewal.follow(files, current.subscribe()));
 
@@ -187,9 +192,8 @@ impl Spawner<'_> {
         self.spawn("revocations' task", trust::follow(store.clone(), config.clone(), operator_recheck));
     }
 
-    /// The session with the switch, and the tasks that use it beside the actor. `cut_off` tells whether all WAN ports
-    /// are down.
-    fn switch(&mut self, session_task: SwitchTask<Input>, cut_off: watch::Sender<bool>) {
+    /// The session with the switch, and the tasks that use it beside the actor.
+    fn spawn_switch(&mut self, session_task: SwitchTask<Input>, all_wan_ports_down: watch::Sender<bool>) {
         let Shared { current, store, wall, .. } = self.shared;
         let Handles { inputs, session, user_tables, .. } = self.handles;
         self.spawn("switch session", session_task.run());
@@ -199,11 +203,14 @@ impl Spawner<'_> {
         self.spawn("shapers' task", shaping::keep(session.clone(), current.subscribe(), store.clone(), speeds_tx));
         let capacity = uplink::record_capacity(current.subscribe(), speeds_rx, store.clone(), wall.clone());
         self.spawn("uplink's task", capacity);
-        self.spawn("links' task", links::follow(session.clone(), current.subscribe(), cut_off, inputs.clone()));
+        self.spawn(
+            "links' task",
+            links::follow(session.clone(), current.subscribe(), all_wan_ports_down, inputs.clone()),
+        );
     }
 
     /// The tasks that lead packets to the switch: the kernel's routing rules, and the announcement of the prefixes.
-    fn routing(&mut self) {
+    fn spawn_routing(&mut self) {
         let Shared { current, store, status, .. } = self.shared;
         self.spawn("rules' task", kernel_rules::keep(current.subscribe(), store.clone(), status.missing_rule.clone()));
 
@@ -217,37 +224,41 @@ impl Spawner<'_> {
     }
 
     /// The gRPC services, on all their listeners.
-    fn operator_api(&mut self, listeners: ApiListeners, audit_log: AuditLog, subscriptions: SubscribeHandle) {
+    fn spawn_operator_api(&mut self, listeners: ApiListeners, audit_log: AuditLog, subscriptions: SubscribeHandle) {
         let Shared { config, current, store, wall, pipeline, .. } = self.shared;
         let Handles { inputs, session, .. } = self.handles;
         let service = self.dmux_service(audit_log, subscriptions);
         let registry = RegistryService::new(config.clone(), store.clone(), inputs.clone(), wall.clone());
         let access = AccessService {
             gateway: config.gateway_id(),
-            current: current.subscribe(),
+            current_config: current.subscribe(),
             session: session.clone(),
             red_counters: RedCounters::of(pipeline.p4info()),
             store: store.clone(),
             wall: wall.clone(),
             renewals: self.handles.lease_renewals.clone(),
             inputs: inputs.clone(),
-            within: self.shared.propose_within(),
+            proposal_deadline: self.shared.proposal_deadline(),
         };
         let groups = GroupsService {
-            current: current.subscribe(),
+            current_config: current.subscribe(),
             snapshot: self.actor.snapshot.clone(),
             gateway: config.gateway_id(),
             store: store.clone(),
             session: session.clone(),
             inputs: inputs.clone(),
             wall: wall.clone(),
-            within: self.shared.propose_within(),
+            proposal_deadline: self.shared.proposal_deadline(),
         };
 
-        let ApiListeners { local, remote, issuer } = listeners;
+        // For operators on this machine, for those elsewhere, and for machines that join with a token.
+        let ApiListeners { local, remote, issuer: for_machines } = listeners;
         // Controllers of earlier releases reach these services through the actor.
-        let offered = self.handles.peer_services.clone();
-        self.spawn("operator API", service.serve((local, remote, issuer), offered, registry, access, groups));
+        let for_earlier_releases = self.handles.peer_services.clone();
+        self.spawn(
+            "operator API",
+            service.serve((local, remote, for_machines), for_earlier_releases, registry, access, groups),
+        );
     }
 
     fn dmux_service(&self, audit_log: AuditLog, subscriptions: SubscribeHandle) -> DmuxService {
@@ -256,15 +267,15 @@ impl Spawner<'_> {
 
         DmuxService {
             config: shared.config.clone(),
-            current: shared.current.subscribe(),
+            current_config: shared.current.subscribe(),
             store: shared.store.clone(),
             wall: shared.wall.clone(),
-            status: shared.status.clone(),
+            status_memory: shared.status.clone(),
             expiries: shared.expiries.clone(),
             local_drain: shared.local_drain.clone(),
             client_seen: shared.pipeline.client_seen(ports),
             red_counters: RedCounters::of(shared.pipeline.p4info()),
-            tables: shared.pipeline.readable_ids(),
+            program_table_ids: shared.pipeline.readable_ids(),
             is_tofino: shared.pipeline.is_for_tofino(),
             inputs: handles.inputs.clone(),
             session: handles.session.clone(),
@@ -274,7 +285,7 @@ impl Spawner<'_> {
             probes: handles.probes.clone(),
             peering: handles.peering.clone(),
             snapshot: actor.snapshot.clone(),
-            state: actor.known_state.clone(),
+            known_state: actor.known_state.clone(),
             announcement: self.own_announcement(),
             audit_log,
             event_subscriptions: subscriptions,
@@ -291,9 +302,9 @@ impl Spawner<'_> {
     }
 
     /// The tasks that talk only to the cluster.
-    fn cluster(&mut self, ends: ClusterEnds, replaces: Option<NodeId>) {
+    fn spawn_cluster(&mut self, channel_ends: ClusterEnds, replaces: Option<NodeId>) {
         let Shared { config, store, wall, local_drain, .. } = self.shared;
-        self.spawn("clocks' task", clock_offsets::keep_synchronised(store.clone(), wall.clone(), ends.clocks));
+        self.spawn("clocks' task", clock_offsets::keep_synchronised(store.clone(), wall.clone(), channel_ends.clocks));
 
         let clocks = self.handles.clocks.clone();
         let expire_leases = leases::expire_leases(config.clone(), store.clone(), wall.clone());
@@ -302,17 +313,17 @@ impl Spawner<'_> {
             clock_offsets::settled(clocks).await;
             expire_leases.await;
         });
-        self.spawn("renewals' task", ends.lease_renewal_task);
-        let within = self.shared.propose_within();
-        self.spawn("drain's task", local_drain.clone().run(store.clone(), config.gateway_id(), wall.clone(), within));
+        self.spawn("renewals' task", channel_ends.lease_renewal_task);
+        let deadline = self.shared.proposal_deadline();
+        self.spawn("drain's task", local_drain.clone().run(store.clone(), config.gateway_id(), wall.clone(), deadline));
 
         // Not in `tasks`, because the end of any of those stops the controller, and the claim may end without a fault.
         tokio::spawn(gateway_claim::claim_gateway(
             config.clone(),
             replaces,
             store.clone(),
-            ends.epoch,
-            ends.accepted_epoch,
+            channel_ends.epoch,
+            channel_ends.accepted_epoch,
             wall.clone(),
         ));
     }

@@ -55,7 +55,7 @@ pub(super) struct Shared {
 
 impl Shared {
     /// The deadline of a proposal to the cluster.
-    pub fn propose_within(&self) -> Duration {
+    pub fn proposal_deadline(&self) -> Duration {
         Duration::from_millis(self.config.timers.propose_ms)
     }
 }
@@ -95,7 +95,7 @@ pub(super) struct ChannelEnds {
     /// For the renewal of certificates: the switch, with the TLS identity for the next connection.
     pub switch_target: watch::Sender<Target>,
     /// For the links' task: whether all WAN ports are down.
-    pub cut_off: watch::Sender<bool>,
+    pub all_wan_ports_down: watch::Sender<bool>,
     pub cluster: ClusterEnds,
 }
 
@@ -124,7 +124,7 @@ pub(super) fn connect(shared: &Shared, switch_target: Target, peering_network: T
     let (clocks_tx, clocks_rx) = watch::channel(Comparison::default());
 
     let (lease_renewals, lease_renewal_task) =
-        LeaseRenewals::new(store.clone(), wall.clone(), shared.propose_within(), inputs_tx.clone());
+        LeaseRenewals::new(store.clone(), wall.clone(), shared.proposal_deadline(), inputs_tx.clone());
     let mut peering = Peering::new(store.clone(), wall.clone(), Arc::new(peering_network));
     // `dmux status` warns of peers' certificates that expire.
     peering.certificates = shared.status.peers.clone();
@@ -174,13 +174,13 @@ pub(super) fn connect(shared: &Shared, switch_target: Target, peering_network: T
         epoch: epoch_tx,
         accepted_epoch: accepted_epoch_rx,
     };
-    let ends = ChannelEnds {
+    let channel_ends = ChannelEnds {
         actor,
         inputs: inputs_rx,
         switch_session,
         switch_target: target_tx,
-        cut_off: cut_off_tx,
+        all_wan_ports_down: cut_off_tx,
         cluster,
     };
-    (handles, ends)
+    (handles, channel_ends)
 }

@@ -53,19 +53,19 @@ enum Programming {
 
 impl AccessService {
     async fn propose(&self, command: Command) -> Result<(u64, Reply), Status> {
-        propose(&self.store, command, self.within).await
+        propose(&self.store, command, self.proposal_deadline).await
     }
 
     /// Reads the state including all changes that any controller has acknowledged before.
-    async fn up_to_date<T>(&self, look: impl FnOnce(&Model) -> T) -> Result<T, Status> {
-        backend::up_to_date(&self.store, self.within).await?;
+    async fn read_latest<T>(&self, look: impl FnOnce(&Model) -> T) -> Result<T, Status> {
+        backend::catch_up_with_cluster(&self.store, self.proposal_deadline).await?;
         Ok(self.store.read(|r| look(r)))
     }
 
     /// Refuses a capacity that this gateway's switch cannot forward. The limits of other gateways are only in their own
     /// files, so `dmux status` checks those.
     fn check_own_switch_carries(&self, link: &AccessLink) -> Result<(), Status> {
-        let Some(packet_rate) = self.current.borrow().routing.max_packet_rate else { return Ok(()) };
+        let Some(packet_rate) = self.current_config.borrow().routing.max_packet_rate else { return Ok(()) };
         if link.key.gateway != self.gateway {
             return Ok(());
         }
@@ -92,20 +92,20 @@ impl AccessService {
     }
 
     /// The metalink after a command that changed it.
-    async fn metalink(&self, id: MetalinkId) -> Result<Response<v1::Metalink>, Status> {
-        let found = self.up_to_date(|model| Some(metalink_to_api(model, model.metalink(id)?))).await?;
+    async fn latest_metalink(&self, id: MetalinkId) -> Result<Response<v1::Metalink>, Status> {
+        let found = self.read_latest(|model| Some(metalink_to_api(model, model.metalink(id)?))).await?;
         found.map(Response::new).ok_or_else(|| status_of(&Refusal::NoSuchMetalink))
     }
 
     /// The metalink that was claimed or adjusted at log index `applied`, once its gateway's switch has it.
-    async fn programmed(&self, id: MetalinkId, applied: u64) -> Result<Response<v1::Metalink>, Status> {
+    async fn await_programmed(&self, id: MetalinkId, applied: u64) -> Result<Response<v1::Metalink>, Status> {
         let programming = if id.gateway == self.gateway {
             self.await_own_switch(id, applied).await?
         } else {
             self.await_other_switch(id, applied).await?
         };
 
-        let mut metalink = self.metalink(id).await?;
+        let mut metalink = self.latest_metalink(id).await?;
         match programming {
             Programming::Done => metalink.get_mut().programmed = true,
             Programming::Pending(why) => metalink.get_mut().not_programmed = why,
@@ -118,10 +118,10 @@ impl AccessService {
         let (reply, outcome) = oneshot::channel();
         self.inputs.send(Input::AwaitMetalink(id, applied, reply)).await.map_err(|_| backend::stopping())?;
 
-        let Ok(answer) = tokio::time::timeout(self.within, outcome).await else {
+        let Ok(answer) = tokio::time::timeout(self.proposal_deadline, outcome).await else {
             return Ok(Programming::Pending(format!(
                 "the switch was not programmed within {:?}; that continues, and the claim is rolled back if it fails",
-                self.within
+                self.proposal_deadline
             )));
         };
         match answer {
@@ -136,7 +136,7 @@ impl AccessService {
     async fn await_other_switch(&self, id: MetalinkId, applied: u64) -> Result<Programming, Status> {
         let node = self.store.read(|r| r.gateway(id.gateway).map(|gateway| gateway.node)).unwrap_or_default();
         // Most clusters configure the same deadline everywhere, and this call must outlast the peer's.
-        let peer = PeerChannel::at(&self.store, node, self.within + PEER_GRACE);
+        let peer = PeerChannel::at(&self.store, node, self.proposal_deadline + PEER_GRACE);
         let request = v1::AwaitMetalinkRequest { id: Some(metalink_name(id)), applied };
 
         match AccessClient::new(peer).await_metalink(request).await.map(Response::into_inner) {
@@ -172,8 +172,8 @@ impl Access for AccessService {
     ) -> Result<Response<v1::DeleteMetanetReply>, Status> {
         let metanet = metanet_id(Some(&request.into_inner())).map_err(invalid_argument)?;
         let command = Command::RemoveMetanet { at: self.wall.unix_ms(), metanet };
-        audit::describe_command(&self.store, &command);
-        if self.up_to_date(|model| model.metanet(metanet).is_none()).await? {
+        audit::note_command(&self.store, &command);
+        if self.read_latest(|model| model.metanet(metanet).is_none()).await? {
             return Err(status_of(&Refusal::NoSuchMetanet));
         }
         self.propose(command).await?;
@@ -188,7 +188,7 @@ impl Access for AccessService {
 
     async fn stream_metanets(&self, request: Request<GetRequest>) -> Result<Response<Parts<v1::Metanets>>, Status> {
         if request.get_ref().up_to_date {
-            backend::up_to_date(&self.store, self.within).await?;
+            backend::catch_up_with_cluster(&self.store, self.proposal_deadline).await?;
         }
         Ok(parts::stream(parts::split_list(self.metanets(), |metanets| v1::Metanets { metanets })))
     }
@@ -209,8 +209,8 @@ impl Access for AccessService {
     ) -> Result<Response<v1::RemoveAccessLinkReply>, Status> {
         let link = link_key(Some(&request.into_inner())).map_err(invalid_argument)?;
         let command = Command::RemoveAccessLink { at: self.wall.unix_ms(), link: link.clone() };
-        audit::describe_command(&self.store, &command);
-        if self.up_to_date(|model| model.access_link(&link).is_none()).await? {
+        audit::note_command(&self.store, &command);
+        if self.read_latest(|model| model.access_link(&link).is_none()).await? {
             return Err(status_of(&Refusal::NoSuchAccessLink));
         }
         self.propose(command).await?;
@@ -226,7 +226,7 @@ impl Access for AccessService {
 
     async fn stream_capacity(&self, request: Request<GetRequest>) -> Result<Response<Parts<v1::Capacity>>, Status> {
         if request.get_ref().up_to_date {
-            backend::up_to_date(&self.store, self.within).await?;
+            backend::catch_up_with_cluster(&self.store, self.proposal_deadline).await?;
         }
         let links = self.capacity(request.into_inner().gateway).await?;
         Ok(parts::stream(parts::split_list(links, |links| v1::Capacity { links })))
@@ -240,7 +240,7 @@ impl Access for AccessService {
         let claim = claim_of(&request.into_inner(), at).map_err(invalid_argument)?;
         let gateway = claim.link.gateway;
         match self.propose(Command::ClaimMetalink { at, claim }).await? {
-            (applied, Reply::Metalink { mli, .. }) => self.programmed(MetalinkId { gateway, mli }, applied).await,
+            (applied, Reply::Metalink { mli, .. }) => self.await_programmed(MetalinkId { gateway, mli }, applied).await,
             (_, other) => Err(Status::internal(format!("the cluster answered a claim with {other:?}"))),
         }
     }
@@ -248,10 +248,10 @@ impl Access for AccessService {
     async fn renew_metalink(&self, request: Request<v1::MetalinkName>) -> Result<Response<v1::Metalink>, Status> {
         let metalink = metalink_id(Some(&request.into_inner())).map_err(invalid_argument)?;
         let gateway = gateway_name(&self.store, metalink.gateway);
-        audit::describe_change(&format!("metalink {} of gateway {gateway}: lease renewed", metalink.mli.0));
+        audit::note_change(&format!("metalink {} of gateway {gateway}: lease renewed", metalink.mli.0));
         match self.renewals.renew(metalink).await {
             Ok(Reply::Refused(refusal)) => Err(status_of(&refusal)),
-            Ok(_) => self.metalink(metalink).await,
+            Ok(_) => self.latest_metalink(metalink).await,
             Err(error) => Err(Status::unavailable(error.to_string())),
         }
     }
@@ -263,7 +263,7 @@ impl Access for AccessService {
         let v1::AdjustMetalinkRequest { id, rate } = request.into_inner();
         let metalink = metalink_id(id.as_ref()).map_err(invalid_argument)?;
         let (applied, _) = self.propose(Command::AdjustMetalink { at: self.wall.unix_ms(), metalink, rate }).await?;
-        self.programmed(metalink, applied).await
+        self.await_programmed(metalink, applied).await
     }
 
     async fn await_metalink(
@@ -277,7 +277,7 @@ impl Access for AccessService {
             let why = format!("only the controller of gateway {gateway} can wait for its switch; call that one");
             return Err(Status::failed_precondition(why));
         }
-        self.programmed(metalink, applied).await
+        self.await_programmed(metalink, applied).await
     }
 
     async fn revoke_metalink(

@@ -85,12 +85,12 @@ impl AccessService {
         let loans = self.loans().await?;
         let (mut gateways, lent) = self.store.read(|r| {
             let with_links: BTreeSet<_> = r.access_links().map(|link| link.key.gateway).collect();
-            (with_links, self.lent(r, &loans))
+            (with_links, self.lent_by_link(r, &loans))
         });
         gateways.retain(|gateway| is_selected(only, *gateway));
 
         let store = self.store.clone();
-        let own = OwnLinks { gateway: self.gateway, config: self.current.borrow().clone(), lent };
+        let own = OwnLinks { gateway: self.gateway, config: self.current_config.borrow().clone(), lent };
         Ok(gateways.into_iter().flat_map(move |gateway| {
             store.read(|r| r.access_links_of(gateway).map(|link| own.message(r, link)).collect::<Vec<_>>())
         }))
@@ -98,11 +98,11 @@ impl AccessService {
 
     /// The loans of this gateway.
     async fn loans(&self) -> Result<Arc<Loans>, Status> {
-        backend::actor(&self.inputs, Input::Loans).await
+        backend::ask_actor(&self.inputs, Input::Loans).await
     }
 
     /// The lent rate by access link, bit/s.
-    fn lent(&self, model: &Model, loans: &Loans) -> BTreeMap<LinkKey, u64> {
+    fn lent_by_link(&self, model: &Model, loans: &Loans) -> BTreeMap<LinkKey, u64> {
         let mut lent = BTreeMap::new();
         for (&mli, loan) in loans {
             if let Some(metalink) = model.metalink(MetalinkId { gateway: self.gateway, mli }) {
@@ -113,7 +113,7 @@ impl AccessService {
     }
 
     async fn own_use(&self) -> Result<v1::Uses, Status> {
-        let (attached, violations) = backend::actor(&self.inputs, Input::Endpoints).await?;
+        let (attached, violations) = backend::ask_actor(&self.inputs, Input::Endpoints).await?;
         let loans = self.loans().await?;
         let metalinks: Vec<Metalink> = self.store.read(|r| r.metalinks_of(self.gateway).cloned().collect());
         let session = self.session.borrow().clone();
@@ -178,12 +178,12 @@ impl AccessService {
 
     /// The metalinks among these that this gateway's switch does not have, each with the reason.
     async fn not_programmed(&self, metalinks: Vec<Mli>) -> Result<BTreeMap<Mli, String>, Status> {
-        backend::actor(&self.inputs, |reply| Input::NotProgrammed(metalinks, reply)).await
+        backend::ask_actor(&self.inputs, |reply| Input::NotProgrammed(metalinks, reply)).await
     }
 
     /// The name of the access link with this port; empty if there is none.
     fn link_at(&self, port: u16) -> String {
-        let config = self.current.borrow();
+        let config = self.current_config.borrow();
         let link = config.site.access_links.iter().find(|link| link.ports.contains(&port));
         link.map_or_else(String::new, |link| link.name.clone())
     }

@@ -41,7 +41,7 @@ impl DryRun {
     /// Applies a command to a copy of the state. The result is always a status, so that the service stops as after a
     /// failed proposal: the cluster's refusal, or `Aborted` with the effects and the metadata key [`TRIED_KEY`].
     pub(crate) async fn try_command(&self, store: &Store<Replicated>, command: Command) -> Status {
-        let local = match backend::actor(&self.inputs, Input::Local).await {
+        let local = match backend::ask_actor(&self.inputs, Input::Local).await {
             Ok(local) => local,
             Err(status) => return status,
         };

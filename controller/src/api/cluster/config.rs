@@ -23,7 +23,7 @@ use thiserror::Error;
 use tonic::Status;
 
 use crate::actor::clock::WallClock;
-use crate::api::backend::up_to_date;
+use crate::api::backend::catch_up_with_cluster;
 use crate::api::proposal::propose;
 use crate::api::refusals::invalid_argument;
 use crate::internal::model::{Command, Config, Policy, PrefixError, Timers};
@@ -63,7 +63,7 @@ pub(crate) async fn put(
 ) -> Result<v1::Config, Status> {
     // Fields that the client does not have keep the values of the latest configuration, which this replica may not have
     // yet.
-    up_to_date(store, within).await?;
+    catch_up_with_cluster(store, within).await?;
     let config = store.read(|r| merged(r.config(), &wanted)).map_err(invalid_argument)?;
 
     let command = Command::PutConfig { at: wall.unix_ms(), config: config.clone() };

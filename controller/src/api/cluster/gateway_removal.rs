@@ -21,8 +21,8 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::actor::clock::WallClock;
-use crate::api::audit::describe_command;
-use crate::api::backend::up_to_date;
+use crate::api::audit;
+use crate::api::backend::catch_up_with_cluster;
 use crate::api::names::gateway_name;
 use crate::api::other_controllers::ANSWER_WITHIN;
 use crate::api::proposal::propose;
@@ -40,7 +40,7 @@ pub(super) struct GatewayRemoval<'a> {
     pub store: &'a Store<Replicated>,
     pub wall: &'a WallClock,
     /// Deadline of a proposal.
-    pub within: Duration,
+    pub proposal_deadline: Duration,
 }
 
 /// The commands that remove a gateway's objects.
@@ -83,10 +83,11 @@ impl GatewayRemoval<'_> {
         // No gateway has the id 0.
         let gateway = u16::try_from(request.gateway).map_or(GatewayId(0), GatewayId);
         let remove = Command::RemoveGateway { at: self.wall.unix_ms(), gateway };
-        // The audit log takes the first description. It has to name the removal, also if a check below refuses it.
-        describe_command(self.store, &remove);
+        // The audit log keeps the first command that is noted in a call. It has to name the removal, and not the
+        // cleanup, also if a check below refuses it.
+        audit::note_command(self.store, &remove);
 
-        up_to_date(self.store, self.within).await?;
+        catch_up_with_cluster(self.store, self.proposal_deadline).await?;
         let raft = self.store.status();
         let at = self.wall.unix_ms();
         let found = self.store.read(|r| r.gateway(gateway).map(|known| (known.node, Cleanup::of(r, gateway, at))));
@@ -95,8 +96,8 @@ impl GatewayRemoval<'_> {
         };
 
         let name = gateway_name(self.store, gateway);
-        let is_member = raft.voters.contains_key(&node) || raft.learners.contains_key(&node);
-        if is_member && !self.runs_other_gateway(node, gateway).await {
+        let is_raft_node = raft.voters.contains_key(&node) || raft.learners.contains_key(&node);
+        if is_raft_node && !self.runs_other_gateway(node, gateway).await {
             return Err(Status::failed_precondition(format!(
                 "node {node} controls gateway {name}: stop it for good, and remove it first with `dmux node remove {node}`"
             )));
@@ -116,7 +117,7 @@ impl GatewayRemoval<'_> {
         // The cluster refuses to remove an access link that still has metalinks.
         self.propose_concurrently(cleanup.registrations.into_iter().chain(cleanup.metalinks).collect()).await?;
         self.propose_concurrently(cleanup.access_links).await?;
-        propose(self.store, remove, self.within).await?;
+        propose(self.store, remove, self.proposal_deadline).await?;
         Ok(counts)
     }
 
@@ -142,8 +143,8 @@ impl GatewayRemoval<'_> {
                 outcome?;
             }
             let store = self.store.clone();
-            let within = self.within;
-            proposals.spawn(async move { propose(&store, command, within).await.map(drop) });
+            let proposal_deadline = self.proposal_deadline;
+            proposals.spawn(async move { propose(&store, command, proposal_deadline).await.map(drop) });
         }
 
         while let Some(joined) = proposals.join_next().await {

@@ -38,7 +38,7 @@ impl DmuxService {
     /// [`MAX_GATEWAYS`](crate::internal::model::MAX_GATEWAYS) of them fit into one message.
     pub(crate) async fn gateways(&self, local: bool) -> v1::Gateways {
         let own = self.config.gateway_id();
-        let has_ipv6 = self.current.borrow().routing.ipv6.is_some();
+        let has_ipv6 = self.current_config.borrow().routing.ipv6.is_some();
         let mut public = PublicAddresses::known_here(&self.store, own, has_ipv6);
         let mut answering = None;
         if !local {
@@ -116,6 +116,7 @@ impl GatewayReport {
     /// The state of a gateway's switch according to this report. `None` if the reporting controller does not know it.
     fn switch_of(&self, gateway: GatewayId) -> Option<SwitchReachability> {
         let listed = self.gateways.get(&gateway.0.into())?;
+        // `unasked` means that the reporting controller has no result for this switch.
         if listed.unasked {
             return None;
         }

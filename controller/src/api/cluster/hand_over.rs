@@ -11,7 +11,7 @@ use dmux_wire::GatewayId;
 use tonic::Status;
 
 use crate::actor::clock::WallClock;
-use crate::api::audit::describe_command;
+use crate::api::audit;
 use crate::api::backend::require_format;
 use crate::api::proposal::propose;
 use crate::internal::model::{Command, Level, Model, NodeId};
@@ -27,7 +27,7 @@ pub(crate) async fn hand_over(
     let v1::HandOverRequest { gateway, to } = request;
     let (gateway, from) = store.read(|r| transferable_gateway(r, gateway, to))?;
     let command = Command::HandOver { at: wall.unix_ms(), gateway, from, to };
-    describe_command(store, &command);
+    audit::note_command(store, &command);
 
     let status = store.status();
     if !status.voters.contains_key(&to) && !status.learners.contains_key(&to) {

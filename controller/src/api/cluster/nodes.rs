@@ -27,8 +27,8 @@ use super::gateway_removal::GatewayRemoval;
 use crate::actor::clock::WallClock;
 use crate::actor::cluster::clock_offsets::{self, Comparison, Offset, Reading, Reference};
 use crate::actor::inbox::Input;
-use crate::api::audit::describe_change;
-use crate::api::backend::{up_to_date, wait_for_quorum};
+use crate::api::audit;
+use crate::api::backend::{catch_up_with_cluster, wait_for_quorum};
 use crate::api::other_controllers::ANSWER_WITHIN;
 use crate::api::parts::{self, Parts};
 use crate::api::proposal::OUTCOME_UNKNOWN;
@@ -55,10 +55,10 @@ pub(crate) struct NodesService {
     pub store: Store<Replicated>,
     pub wall: WallClock,
     /// Deadline of a proposal, and of a membership change.
-    pub within: Duration,
+    pub proposal_deadline: Duration,
     /// Expiry of this controller's certificates.
     pub expiries: Endings,
-    pub status: Arc<StatusMemory>,
+    pub status_memory: Arc<StatusMemory>,
     /// The inbox of the controller's central task, which knows the certificates that others have shown.
     pub inputs: mpsc::Sender<Input>,
     /// The last comparison of the controllers' clocks.
@@ -75,10 +75,10 @@ struct NodeReport {
 
 impl NodesService {
     /// A client of the leader, if that is another node.
-    fn leader(&self, within: Duration) -> Option<NodesClient<PeerChannel>> {
+    fn client_of_leader(&self, deadline: Duration) -> Option<NodesClient<PeerChannel>> {
         let status = self.store.status();
         let leader = status.leader.filter(|leader| *leader != status.id)?;
-        Some(NodesClient::new(PeerChannel::at(&self.store, leader, within)))
+        Some(NodesClient::new(PeerChannel::at(&self.store, leader, deadline)))
     }
 
     /// The list as the leader sees it. If no leader can be reached, it is the list of this node.
@@ -86,7 +86,7 @@ impl NodesService {
     async fn leaders_view(&self, request: GetRequest) -> v1::NodeList {
         // A leader that hangs remains the leader until the next election, so the deadline is short.
         if !request.local
-            && let Some(mut leader) = self.leader(2 * ANSWER_WITHIN)
+            && let Some(mut leader) = self.client_of_leader(2 * ANSWER_WITHIN)
             && let Ok(answer) = leader.get_nodes(GetRequest { local: true, ..request }).await
         {
             return answer.into_inner();
@@ -132,7 +132,8 @@ impl NodesService {
         let status = self.store.status();
         let mut list = self.store.read(|r| nodes(r, &status, &answering));
 
-        // Before the first comparison, this machine's clock is the only reference.
+        // Each node's clock is shown as its offset from a reference. Before the first comparison of the clocks, this
+        // machine's clock is the only one available, and takes the place of the leader's.
         let reference =
             self.clocks.borrow().reference.unwrap_or_else(|| Reference::Leader(clock_offsets::read_own(&self.wall)));
         for node in &mut list.nodes {
@@ -168,7 +169,7 @@ impl NodesService {
     /// The free space of the data directory, and the most serious warning about it.
     fn own_disk(&self) -> v1::Disk {
         let dir = &self.config.data;
-        let free_bytes = self.status.free_space.bytes();
+        let free_bytes = self.status_memory.free_space.bytes();
         let failure = self.store.failure().map(|failure| disk::unwritable_warning(&failure));
         let low_space = disk::low_space(dir, free_bytes).map(|problem| problem.to_string());
         let warning = failure.or(self.store.rollback_warning()).or(low_space).unwrap_or_default();
@@ -177,7 +178,7 @@ impl NodesService {
 
     /// The expiry of this controller's certificates, and of those that others have shown to it.
     async fn own_certificates(&self) -> Vec<v1::Certificate> {
-        let of_others = self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()).await;
+        let of_others = self.status_memory.seen_certificates(&self.inputs, &self.store, self.wall.now()).await;
         let own = self.expiries.read();
 
         let mut certificates = Vec::new();
@@ -242,14 +243,14 @@ fn nodes(model: &Model, status: &dmux_raft_store::Status, answering: &BTreeSet<N
         let gateway = model.gateways().find(|gateway| gateway.node == id);
         let contact = status.contacts.get(&id).copied().unwrap_or_default();
         let role = if is_reachable(id) { role_of_reachable(status, id) } else { NodeRole::Silent };
-        let is_own_leader = id == status.id && status.role == Role::Leader;
+        let is_this_node_as_leader = id == status.id && status.role == Role::Leader;
         nodes.push(v1::Node {
             id,
             role: role.into(),
             votes: status.voters.contains_key(&id),
             address: member.addr.clone(),
             silent_ms: if is_reachable(id) { None } else { contact.heard_ms },
-            behind: if is_own_leader { Some(0) } else { contact.behind },
+            behind: if is_this_node_as_leader { Some(0) } else { contact.behind },
             gateway: gateway.map_or(0, |gateway| gateway.id.0.into()),
             name: gateway.map(|gateway| gateway.name.clone()).unwrap_or_default(),
             ..Default::default()
@@ -318,14 +319,14 @@ impl Nodes for NodesService {
     ) -> Result<Response<v1::HandOverLeadershipReply>, Status> {
         let request = request.into_inner();
         let to = if request.to == 0 { None } else { Some(request.to) };
-        describe_change(&format!("leadership: to {}", to.map_or("any voter".to_owned(), |to| format!("node {to}"))));
+        audit::note_change(&format!("leadership: to {}", to.map_or("any voter".to_owned(), |to| format!("node {to}"))));
 
-        wait_for_quorum(&self.store, self.within).await?;
-        if let Some(mut leader) = self.leader(self.within + ANSWER_WITHIN) {
+        wait_for_quorum(&self.store, self.proposal_deadline).await?;
+        if let Some(mut leader) = self.client_of_leader(self.proposal_deadline + ANSWER_WITHIN) {
             return leader.hand_over_leadership(request).await;
         }
 
-        let to = self.store.hand_over_leadership(to, self.within).await.map_err(|error| match error {
+        let to = self.store.hand_over_leadership(to, self.proposal_deadline).await.map_err(|error| match error {
             MemberError::Refused(why) => Status::failed_precondition(why),
             other => Status::unavailable(format!("{other}; `dmux get nodes` shows the leader")),
         })?;
@@ -334,19 +335,19 @@ impl Nodes for NodesService {
 
     async fn set_vote(&self, request: Request<v1::SetVoteRequest>) -> Result<Response<v1::SetVoteReply>, Status> {
         let v1::SetVoteRequest { id, votes } = request.into_inner();
-        describe_change(&format!("node {id}: {}", if votes { "a vote" } else { "no vote" }));
+        audit::note_change(&format!("node {id}: {}", if votes { "a vote" } else { "no vote" }));
 
-        wait_for_quorum(&self.store, self.within).await?;
-        if let Some(mut leader) = self.leader(self.within + ANSWER_WITHIN) {
+        wait_for_quorum(&self.store, self.proposal_deadline).await?;
+        if let Some(mut leader) = self.client_of_leader(self.proposal_deadline + ANSWER_WITHIN) {
             return leader.set_vote(v1::SetVoteRequest { id, votes }).await;
         }
-        self.store.set_voter(id, votes, self.within).await.map_err(status_of)?;
+        self.store.set_voter(id, votes, self.proposal_deadline).await.map_err(status_of)?;
         Ok(Response::new(v1::SetVoteReply {}))
     }
 
     async fn remove_node(&self, request: Request<v1::NodeName>) -> Result<Response<v1::RemoveNodeReply>, Status> {
         let id = request.into_inner().id;
-        describe_change(&format!("node {id}: removed"));
+        audit::note_change(&format!("node {id}: removed"));
         let status = self.store.status();
         if !status.voters.contains_key(&id) && !status.learners.contains_key(&id) {
             return Err(Status::not_found(format!(
@@ -354,16 +355,16 @@ impl Nodes for NodesService {
             )));
         }
 
-        wait_for_quorum(&self.store, self.within).await?;
+        wait_for_quorum(&self.store, self.proposal_deadline).await?;
         // Unlike a change of votes, the store itself forwards this to the leader.
-        self.store.remove_member(id, self.within).await.map_err(status_of)?;
+        self.store.remove_member(id, self.proposal_deadline).await.map_err(status_of)?;
         Ok(Response::new(v1::RemoveNodeReply {}))
     }
 
     type BackupStream = Parts<v1::BackupPart>;
 
     async fn backup(&self, _: Request<v1::BackupRequest>) -> Result<Response<Parts<v1::BackupPart>>, Status> {
-        let is_current = up_to_date(&self.store, self.within.min(MAX_BACKUP_WAIT)).await.is_ok();
+        let is_current = catch_up_with_cluster(&self.store, self.proposal_deadline.min(MAX_BACKUP_WAIT)).await.is_ok();
         let backup = self.store.local_backup().map_err(|e| Status::unavailable(e.to_string()))?;
         let mut warning = String::new();
         if !is_current {
@@ -383,8 +384,12 @@ impl Nodes for NodesService {
         &self,
         request: Request<v1::RemoveGatewayRequest>,
     ) -> Result<Response<v1::RemoveGatewayReply>, Status> {
-        let removal =
-            GatewayRemoval { config: &self.config, store: &self.store, wall: &self.wall, within: self.within };
+        let removal = GatewayRemoval {
+            config: &self.config,
+            store: &self.store,
+            wall: &self.wall,
+            proposal_deadline: self.proposal_deadline,
+        };
         removal.run(request.into_inner()).await.map(Response::new)
     }
 }

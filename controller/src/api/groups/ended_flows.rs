@@ -83,14 +83,16 @@ impl EndedFlowsTask {
         let mut departures_at_last_poll = None;
         loop {
             sleep(POLL_INTERVAL).await;
-            let asked = backend::actor(&self.inputs, |reply| Input::Membership(Membership::Departures(reply))).await;
+            let asked =
+                backend::ask_actor(&self.inputs, |reply| Input::Membership(Membership::Departures(reply))).await;
             let Ok(departures) = asked else { return };
             let session = self.session.borrow().clone();
             let Some((departures, session)) = departures.zip(session) else { continue };
 
             // This compares the count of the previous poll, and not the present one, so that each departed member has
             // had one interval to return.
-            let is_due = departures_at_last_poll != departures_swept || departures.is_full;
+            let has_unswept_departures = departures_at_last_poll != departures_swept;
+            let is_due = has_unswept_departures || departures.is_full;
             departures_at_last_poll = Some(departures.count);
             if !is_due {
                 continue;
@@ -111,7 +113,7 @@ impl EndedFlowsTask {
         let orphans = self.without_member(used.open(Some(clock.now_us())).copied().collect()).await?;
         if !orphans.is_empty() {
             tracing::info!(flows = orphans.len(), "the flows of members that have left end");
-            return self.end(session, &orphans, Cause::MemberLeft).await;
+            return self.end_flows(session, &orphans, Cause::MemberLeft).await;
         }
 
         let mut idlest = used.idlest(clock.now_us());
@@ -122,17 +124,17 @@ impl EndedFlowsTask {
                 "the table of TCP flows is full, so the idlest end; add flow_addresses"
             );
         }
-        self.end(session, &idlest, Cause::TableFull).await
+        self.end_flows(session, &idlest, Cause::TableFull).await
     }
 
     /// Ends these flows, each given with the index of its cell.
-    async fn end(&self, session: &Session, flows: &[(usize, Cell)], cause: Cause) -> Result<(), SweepError> {
+    async fn end_flows(&self, session: &Session, flows: &[(usize, Cell)], cause: Cause) -> Result<(), SweepError> {
         let (prodded, others) = flows.split_at(flows.len().min(MAX_PRODDED));
         flow_cells::clear(session, &indexes(others)).await?;
 
         // A cell is cleared just before its server is prodded, so that no new client has it in between.
         for burst in prodded.chunks(BURST) {
-            // The reading may be seconds old by now.
+            // The reading may be seconds old by now, so cells that have changed since are left out.
             let mut burst = flow_cells::unchanged(session, burst).await?;
             if cause == Cause::MemberLeft {
                 burst = self.without_member(burst).await?;
@@ -158,7 +160,8 @@ impl EndedFlowsTask {
     /// The members among these for which the actor plans no entry in the switch.
     async fn not_planned(&self, members: BTreeSet<MemberKey>) -> Result<BTreeSet<MemberKey>, SweepError> {
         let keys = members.iter().map(|member| (*member).into()).collect();
-        let asked = backend::actor(&self.inputs, |reply| Input::Membership(Membership::Planned(keys, reply))).await;
+        let asked = backend::ask_actor(&self.inputs, |reply| Input::Membership(Membership::Planned(keys, reply))).await;
+        // The answer has each member's planned entry, in the order of the keys.
         let (planned, _) = asked.map_err(|_| SweepError::Stopping)?;
 
         let members = members.into_iter().zip(planned);

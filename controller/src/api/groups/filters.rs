@@ -40,7 +40,7 @@ impl Filters for GroupsService {
         let service = filter.service.parse().map_err(Status::invalid_argument)?;
         let clients = self.parse_any_prefix(&filter.clients).await?;
 
-        backend::up_to_date(&self.store, self.within).await?;
+        backend::catch_up_with_cluster(&self.store, self.proposal_deadline).await?;
         backend::require_format(&self.store, Level::V23).await?;
         let is_removal = filter.allowed.is_none();
         if is_removal && !self.store.read(|r| r.filters().contains_key(&(service, clients))) {
@@ -48,7 +48,7 @@ impl Filters for GroupsService {
         }
 
         let command = Command::SetFilter { at: self.wall.unix_ms(), service, clients, is_allowed: filter.allowed };
-        propose(&self.store, command, self.within).await?;
+        propose(&self.store, command, self.proposal_deadline).await?;
         Ok(Response::new(filter))
     }
 
@@ -60,8 +60,9 @@ impl Filters for GroupsService {
         }
 
         // The key of a filter's entry in the switch does not depend on its action.
+        let any_action = true;
         let keys: Vec<_> =
-            filters.keys().map(|&(service, clients)| filter_entry(service, clients, true).key()).collect();
+            filters.keys().map(|&(service, clients)| filter_entry(service, clients, any_action).key()).collect();
         let packets_here = self.read_packet_counts(&keys).await;
         if packets_here.is_none() {
             list.silent.push(missing_counters(&names.name(self.gateway), "its switch cannot be read"));
@@ -85,6 +86,7 @@ impl Filters for GroupsService {
         }
 
         for (((service, clients), is_allowed), key) in filters.into_iter().zip(&keys) {
+            // A group with only an IPv6 address is shown with that, and not with the IPv4 address that stores it.
             let service = self.store.read(|r| Ipv6View(r).revealed(service));
             let clients = clients.to_string();
             let here = packets_here.get(key).unwrap_or(&0);

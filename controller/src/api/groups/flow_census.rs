@@ -29,7 +29,7 @@ const MAX_INLINE_FLOWS: usize = 10_000;
 
 /// Counts one reading. `now` is the time since the task began, and `clock_us` the switch's time. `None` if the thread
 /// fails.
-async fn count(census: &mut FlowCensus, now: Duration, clock_us: u64, used: UsedCells) -> Option<FlowCounts> {
+async fn count_flows(census: &mut FlowCensus, now: Duration, clock_us: u64, used: UsedCells) -> Option<FlowCounts> {
     if used.cells.len() <= MAX_INLINE_FLOWS {
         return Some(census.count(now, clock_us, &used));
     }
@@ -69,14 +69,16 @@ impl FlowCensusTask {
             pause = INTERVAL;
 
             // The actor returns a clock only if there is something to count.
-            let clock = backend::actor(&self.inputs, |reply| Input::Membership(Membership::FlowClock(reply))).await;
+            let clock = backend::ask_actor(&self.inputs, |reply| Input::Membership(Membership::FlowClock(reply))).await;
             let Ok(clock) = clock else { return };
             let session = self.session.borrow().clone();
 
             let mut counts = None;
             if let (Some(clock), Some(session)) = (clock, session) {
                 match flow_cells::read(&session, || clock.now_us()).await {
-                    Ok(used) => counts = count(&mut census, began.elapsed(), clock.now_us(), used).await.map(Arc::new),
+                    Ok(used) => {
+                        counts = count_flows(&mut census, began.elapsed(), clock.now_us(), used).await.map(Arc::new)
+                    }
                     Err(why) => {
                         tracing::debug!(%why, "the switch does not show the flows of group members");
                         if why.is_lasting() {

@@ -98,6 +98,7 @@ fn members_by_cell_address(members: &[ListedMember], filter: FlowFilter) -> Hash
     for listed in members {
         let is_selected = filter.member.is_none_or(|only| only == listed.member);
         if is_selected && !listed.status.is_closed {
+            // A member with direct server return may be named in two ways: by its tunnel, or by its own port.
             for address in listed.status.share.ends(listed.group, listed.member) {
                 by_address.entry(address).or_default().push(listed);
             }
@@ -157,7 +158,7 @@ impl GroupsService {
 
     /// The flows to members at this gateway. Those that it tunnels to another gateway are listed there.
     async fn own_flows(&self, filter: FlowFilter) -> Result<v1::FlowList, NoFlows> {
-        let members = self.request_members(Membership::ListMembers).await?;
+        let members = self.ask_actor_about_members(Membership::ListMembers).await?;
         let members = members_by_cell_address(&members, filter);
         if members.is_empty() {
             return Ok(v1::FlowList::default());
@@ -189,7 +190,7 @@ impl GroupsService {
             // With direct server return, the member sees the client's own address.
             let is_translated = cell.member() == listed.member;
             list.flows.push(v1::MemberFlow {
-                group: self.revealed(flow.group),
+                group: self.written_address(flow.group),
                 client: flow.client.to_string(),
                 gateway: self.gateway.0.into(),
                 source: if is_translated { Cell::source(index, first_source).to_string() } else { String::new() },
@@ -216,7 +217,7 @@ impl GroupsService {
 
     /// The first of the addresses from which this gateway sends to members.
     async fn first_flow_address(&self) -> Result<Ipv4Addr, NoFlows> {
-        let local = backend::actor(&self.inputs, Input::Local).await?;
+        let local = backend::ask_actor(&self.inputs, Input::Local).await?;
         // `choices` says that the P4 program supports several source addresses. Others use the gateway's own address.
         if local.choices
             && let Some(prefix) = local.flow_addresses
@@ -242,7 +243,7 @@ impl GroupsService {
     /// `None` if the switch can never show its cells.
     async fn read_cells(&self) -> Result<Option<CellReading>, NoFlows> {
         let session = self.session.borrow().clone().ok_or(NoFlows::Disconnected)?;
-        let clock = self.request_members(Membership::FlowClock).await?.ok_or(NoFlows::NoClock)?;
+        let clock = self.ask_actor_about_members(Membership::FlowClock).await?.ok_or(NoFlows::NoClock)?;
         match tokio::time::timeout(READ_WITHIN, flow_cells::read(&session, || clock.now_us())).await {
             Ok(Ok(used)) => Ok(Some(CellReading { cells: used.cells, clock_us: clock.now_us() })),
             Ok(Err(why)) if why.is_lasting() => Ok(None),

@@ -91,7 +91,7 @@ impl GroupsService {
         };
 
         let keys = trace.lookups.iter().map(|(key, _)| *key).collect();
-        let (planned, clock) = self.request_members(|reply| Membership::Planned(keys, reply)).await?;
+        let (planned, clock) = self.ask_actor_about_members(|reply| Membership::Planned(keys, reply)).await?;
         for (&(key, in_switch), &in_plan) in trace.lookups.iter().zip(&planned) {
             answer.proof.push(proof_of(&Lookup::one(key), in_switch, in_plan));
         }

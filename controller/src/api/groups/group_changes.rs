@@ -52,10 +52,10 @@ impl GroupsService {
 
         // By itself, the audit log would describe only the first command.
         if commands.len() > 1 {
-            audit::describe_change(&description);
+            audit::note_change(&description);
         }
         for command in commands {
-            propose(&self.store, command, self.within).await?;
+            propose(&self.store, command, self.proposal_deadline).await?;
         }
         Ok(())
     }
@@ -65,7 +65,7 @@ impl GroupsService {
             return Ok(());
         }
         // Its prefix may just have been created at another controller.
-        backend::up_to_date(&self.store, self.within).await?;
+        backend::catch_up_with_cluster(&self.store, self.proposal_deadline).await?;
         self.store.read(|r| r.check_new_group(address)).map_err(Status::failed_precondition)
     }
 
@@ -76,7 +76,7 @@ impl GroupsService {
     ) -> Result<GroupPolicy, Status> {
         let Some(policy) = given else {
             // Clients of older releases send no policy, so the present one stays.
-            backend::up_to_date(&self.store, self.within).await?;
+            backend::catch_up_with_cluster(&self.store, self.proposal_deadline).await?;
             return Ok(self.store.read(|r| r.group(address).map(|group| group.policy)).unwrap_or_default());
         };
         Ok(GroupPolicy {
@@ -108,13 +108,13 @@ impl GroupsService {
     pub(super) async fn remove_group(&self, name: v1::GroupName) -> Result<(), Status> {
         let group = parse_group(&name.address)?;
         let command = Command::RemoveGroup { at: self.wall.unix_ms(), group };
-        audit::describe_command(&self.store, &command);
+        audit::note_command(&self.store, &command);
 
-        backend::up_to_date(&self.store, self.within).await?;
+        backend::catch_up_with_cluster(&self.store, self.proposal_deadline).await?;
         if self.store.read(|r| r.group(group).is_none()) {
             return Err(status_of(&Refusal::NoSuchGroup));
         }
-        propose(&self.store, command, self.within).await?;
+        propose(&self.store, command, self.proposal_deadline).await?;
         Ok(())
     }
 
@@ -123,7 +123,8 @@ impl GroupsService {
         let group = parse_group(&scope.group)?;
         let clients = self.parse_any_prefix(&scope.clients).await?;
         let to = parse_group(&scope.to)?;
-        propose(&self.store, scope_command(self.wall.unix_ms(), group, clients, Some(to)), self.within).await?;
+        propose(&self.store, scope_command(self.wall.unix_ms(), group, clients, Some(to)), self.proposal_deadline)
+            .await?;
         Ok(())
     }
 
@@ -131,7 +132,7 @@ impl GroupsService {
     pub(super) async fn remove_scope(&self, scope: v1::GroupScope) -> Result<(), Status> {
         let group = parse_group(&scope.group)?;
         let clients = self.parse_any_prefix(&scope.clients).await?;
-        propose(&self.store, scope_command(self.wall.unix_ms(), group, clients, None), self.within).await?;
+        propose(&self.store, scope_command(self.wall.unix_ms(), group, clients, None), self.proposal_deadline).await?;
         Ok(())
     }
 }

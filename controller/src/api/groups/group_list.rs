@@ -67,16 +67,16 @@ impl GroupsService {
         request: GetRequest,
     ) -> Result<impl Iterator<Item = v1::Group> + Send + 'static, Status> {
         if request.up_to_date {
-            backend::up_to_date(&self.store, self.within).await?;
+            backend::catch_up_with_cluster(&self.store, self.proposal_deadline).await?;
         }
-        let has_ipv6 = self.current.borrow().routing.ipv6.is_some();
+        let has_ipv6 = self.current_config.borrow().routing.ipv6.is_some();
         let mut public = PublicAddresses::known_here(&self.store, self.gateway, has_ipv6);
         if !request.local {
             public.ask_other_gateways(&self.store, self.gateway).await;
         }
 
         let member_counts = self.count_members().await?;
-        let flow_targets = self.request_members(Membership::Serving).await?;
+        let flow_targets = self.ask_actor_about_members(Membership::Serving).await?;
         let StoredGroups { groups, mut scopes, ipv6_addresses, last_ports } = self.store.read(|r| StoredGroups::of(r));
 
         Ok(groups.into_iter().map(move |Group { address, name, policy }| {
@@ -107,7 +107,7 @@ impl GroupsService {
 
     async fn count_members(&self) -> Result<BTreeMap<GroupAddress, MemberCount>, Status> {
         let mut counts = BTreeMap::<_, MemberCount>::new();
-        for listed in self.request_members(Membership::ListMembers).await? {
+        for listed in self.ask_actor_about_members(Membership::ListMembers).await? {
             let count = counts.entry(listed.group).or_default();
             count.all += 1;
             if listed.status.share.backup {

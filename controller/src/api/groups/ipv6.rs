@@ -28,7 +28,7 @@ pub(super) enum Ipv6Change {
 
 impl GroupsService {
     /// A group's address as users write it: with the IPv6 address in place of a hidden twin.
-    pub(super) fn revealed(&self, group: GroupAddress) -> String {
+    pub(super) fn written_address(&self, group: GroupAddress) -> String {
         self.store.read(|r| Ipv6View(r).revealed(group))
     }
 
@@ -56,7 +56,7 @@ impl GroupsService {
             (None, None) => return Ok(Ipv6Change::Keep),
         };
 
-        backend::up_to_date(&self.store, self.within).await?;
+        backend::catch_up_with_cluster(&self.store, self.proposal_deadline).await?;
         backend::require_format(&self.store, Level::V24).await?;
         self.store.read(|r| Ipv6View(r).check_address(twin, address)).map_err(|refusal| status_of(&refusal))?;
         Ok(Ipv6Change::Set(address))
@@ -83,12 +83,13 @@ impl GroupsService {
     }
 
     async fn latest_ipv6_prefix(&self) -> Result<Option<Ipv6Prefix>, Status> {
-        backend::up_to_date(&self.store, self.within).await?;
+        backend::catch_up_with_cluster(&self.store, self.proposal_deadline).await?;
         Ok(self.store.read(|r| Ipv6View(r).announced_prefix()))
     }
 
     async fn propose_ipv6_prefix(&self, prefix: Option<Ipv6Prefix>) -> Result<(), Status> {
-        propose(&self.store, Command::SetIpv6Prefix { at: self.wall.unix_ms(), prefix }, self.within).await?;
+        propose(&self.store, Command::SetIpv6Prefix { at: self.wall.unix_ms(), prefix }, self.proposal_deadline)
+            .await?;
         Ok(())
     }
 }

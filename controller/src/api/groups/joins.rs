@@ -50,7 +50,8 @@ impl GroupsService {
             is_stopping: request.stopping,
             ..ServerReport::healthy(share)
         };
-        let outcome = self.request_members(|reply| Membership::Join { group, member, report, check, reply }).await?;
+        let outcome =
+            self.ask_actor_about_members(|reply| Membership::Join { group, member, report, check, reply }).await?;
 
         let (lease, failed_checks) = outcome.map_err(join_status)?;
         let (failed_checks_from, checks_refused) = FailedChecks::to_fields(failed_checks);
@@ -63,7 +64,7 @@ impl GroupsService {
         let member = parse_member(&name.member)?;
         self.check_member_by_api(group, member)?;
 
-        let was_member = self.request_members(|reply| Membership::Leave { group, member, reply }).await?;
+        let was_member = self.ask_actor_about_members(|reply| Membership::Leave { group, member, reply }).await?;
         if !was_member {
             return Err(Status::not_found(format!("{member} is not a member of {group} at this gateway")));
         }
@@ -74,7 +75,7 @@ impl GroupsService {
     /// token. That machine's owner alone decides which of its ports are served, so its servers become members only
     /// through its own agent, with a certificate.
     fn check_member_by_api(&self, group: GroupAddress, member: SocketAddrV4) -> Result<(), Status> {
-        audit::describe_change(&format!("member {member} of {}", self.revealed(group)));
+        audit::note_change(&format!("member {member} of {}", self.written_address(group)));
         let address = *member.ip();
         if !INNER_PREFIX.contains(address) {
             return Ok(());
@@ -100,7 +101,8 @@ impl GroupsService {
             return Err(status_of(&Refusal::NoSuchGroup));
         }
 
-        let (mut members, other_nodes) = self.request_members(|reply| Membership::Sample(query.clone(), reply)).await?;
+        let (mut members, other_nodes) =
+            self.ask_actor_about_members(|reply| Membership::Sample(query.clone(), reply)).await?;
         for node in other_nodes {
             query.count = wanted.saturating_sub(members.len());
             if query.count == 0 {

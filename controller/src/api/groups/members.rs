@@ -69,14 +69,15 @@ impl GroupsService {
             io::MemberCounters::default()
         });
 
-        let members = self.request_members(Membership::ListMembers).await?;
-        let names = self.request_members(Membership::Names).await?;
+        let members = self.ask_actor_about_members(Membership::ListMembers).await?;
+        let names = self.ask_actor_about_members(Membership::Names).await?;
 
         // The messages are made on demand, because there may be very many.
         let gateway = self.gateway.0.into();
         let store = self.store.clone();
         let members = members.into_iter().filter(move |listed| only.is_none_or(|only| only == listed.group));
         let members = members.map(move |ListedMember { group, member, status, flows }| {
+            // `end` is the address and port by which the switch knows the member.
             let counted = counters.of(group, status.share.end(group, member));
             v1::Member {
                 group: store.read(|r| Ipv6View(r).revealed(group)),
@@ -159,14 +160,14 @@ impl GroupsService {
     ) -> Result<v1::CloseFlowsReply, Status> {
         let group = parse_group(&request.group)?;
         let member = parse_member(&request.member)?;
-        audit::describe_change(&format!("member {member} of {group}: flows closed"));
+        audit::note_change(&format!("member {member} of {group}: flows closed"));
 
-        backend::up_to_date(&self.store, self.within).await?;
+        backend::catch_up_with_cluster(&self.store, self.proposal_deadline).await?;
         let settings = self.store.read(|r| r.member_settings(group).get(&member).copied().unwrap_or_default());
         if !settings.draining {
             return Err(Status::failed_precondition(format!("{member} is not drained in {group}; drain it first")));
         }
-        self.request_members(|reply| Membership::CloseFlows { group, member, reply }).await?;
+        self.ask_actor_about_members(|reply| Membership::CloseFlows { group, member, reply }).await?;
         if request.local {
             return Ok(v1::CloseFlowsReply::default());
         }
@@ -207,7 +208,7 @@ impl GroupsService {
     ) -> Result<MemberSettings, Status> {
         backend::require_format(&self.store, Level::V20).await?;
         let before = self.store.read(|r| r.member_settings(group).get(&member).copied().unwrap_or_default());
-        propose(&self.store, command, self.within).await?;
+        propose(&self.store, command, self.proposal_deadline).await?;
         Ok(before)
     }
 }

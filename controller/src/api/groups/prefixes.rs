@@ -39,10 +39,10 @@ impl GroupsService {
         };
         let prefix = AnycastPrefix { prefix: addresses, gateways, registration, shared: wanted.shared };
         let command = Command::PutPrefix { at: self.wall.unix_ms(), prefix };
-        audit::describe_command(&self.store, &command);
+        audit::note_command(&self.store, &command);
 
-        self.check_unused(addresses).await?;
-        propose(&self.store, command, self.within).await?;
+        self.check_prefix_has_no_hosts(addresses).await?;
+        propose(&self.store, command, self.proposal_deadline).await?;
         Ok(())
     }
 
@@ -53,15 +53,15 @@ impl GroupsService {
             AnyPrefix::V6(prefix) => return self.delete_ipv6_prefix(prefix).await,
         };
         let command = Command::RemovePrefix { at: self.wall.unix_ms(), prefix };
-        audit::describe_command(&self.store, &command);
+        audit::note_command(&self.store, &command);
 
-        backend::up_to_date(&self.store, self.within).await?;
+        backend::catch_up_with_cluster(&self.store, self.proposal_deadline).await?;
         if !self.store.read(|r| has_prefix(r, prefix)) {
             return Err(Status::not_found(format!(
                 "there is no anycast prefix {prefix}; `dmux get prefixes` shows all"
             )));
         }
-        propose(&self.store, command, self.within).await?;
+        propose(&self.store, command, self.proposal_deadline).await?;
         Ok(())
     }
 
@@ -77,7 +77,7 @@ impl GroupsService {
 
     /// Refuses a new anycast prefix that contains a registered router or a member of a group, because gateways drop
     /// packets from anycast prefixes. An existing prefix can still be changed.
-    pub(crate) async fn check_unused(&self, prefix: Ipv4Prefix) -> Result<(), Status> {
+    pub(crate) async fn check_prefix_has_no_hosts(&self, prefix: Ipv4Prefix) -> Result<(), Status> {
         let (is_known, router) = self.store.read(|r| (has_prefix(r, prefix), own_router_in(r, prefix)));
         if is_known {
             return Ok(());

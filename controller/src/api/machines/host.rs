@@ -37,8 +37,8 @@ enum AgentReport {
 
 impl AgentReport {
     /// `started` is the start of this task.
-    fn of(service: &DmuxService, started: Instant) -> Self {
-        let reported_at = service.status.agent.lock().as_ref().map(|(at, _)| *at);
+    fn of(controller: &DmuxService, started: Instant) -> Self {
+        let reported_at = controller.status_memory.agent_report.lock().as_ref().map(|(at, _)| *at);
         if reported_at.unwrap_or(started).elapsed() > REPORT_HOLDS_FOR {
             Self::Outdated
         } else if reported_at.is_some() {
@@ -50,11 +50,11 @@ impl AgentReport {
 }
 
 /// Runs until it is dropped.
-pub(super) async fn keep_published(service: &DmuxService) {
+pub(super) async fn keep_published(controller: &DmuxService) {
     let started = Instant::now();
     loop {
-        if let Some(command) = correction(service, started)
-            && let Err(status) = propose(&service.store, command, service.proposal_deadline()).await
+        if let Some(command) = correction(controller, started)
+            && let Err(status) = propose(&controller.store, command, controller.proposal_deadline()).await
         {
             tracing::debug!(why = status.message(), "the addresses of this machine are not published yet");
         }
@@ -63,8 +63,8 @@ pub(super) async fn keep_published(service: &DmuxService) {
 }
 
 /// The command that brings the record up to date, if one is due.
-fn correction(service: &DmuxService, started: Instant) -> Option<Command> {
-    let DmuxService { store, config, status, wall, .. } = service;
+fn correction(controller: &DmuxService, started: Instant) -> Option<Command> {
+    let DmuxService { store, config, status_memory, wall, .. } = controller;
     let gateway = config.gateway_id();
     // The cluster's format version must have the command, and this node must own the gateway.
     let may_publish = store.read(|r| r.level() >= Level::V28 && r.is_held_by(gateway, config.node));
@@ -75,10 +75,10 @@ fn correction(service: &DmuxService, started: Instant) -> Option<Command> {
 
     let anycast = store.read(|r| Ipv6View(r).prefix());
     let mut host = GatewayHost { subnets: subnets(&dmux_kernel::address::all().ok()?, anycast), ..published.clone() };
-    match AgentReport::of(service, started) {
+    match AgentReport::of(controller, started) {
         AgentReport::Awaited => {}
         AgentReport::Fresh => {
-            let (address, ports) = status.agent_additions.lock().ipv6_ports.clone().unzip();
+            let (address, ports) = status_memory.agent_additions.lock().ipv6_ports.clone().unzip();
             host.public_address = address;
             host.open_ports = ports.unwrap_or_default();
         }

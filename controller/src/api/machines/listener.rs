@@ -71,46 +71,42 @@ enum ExchangeError {
 }
 
 struct Listener {
-    service: Arc<DmuxService>,
+    controller: Arc<DmuxService>,
+    /// Used only for its handles to the store and the other controllers.
     cluster: Arc<GroupsService>,
     /// The file of the controllers' CAs.
     cluster_authorities: LastText,
     issuer: SiteIssuer,
     /// When this process first saw its issuer in the replicated state. Until [`ESTABLISHED_AFTER`] later, the issuer
     /// replaces no certificate that still works.
-    published: OnceLock<Instant>,
+    published_at: OnceLock<Instant>,
 }
 
 /// Runs until it is dropped.
 pub(crate) async fn serve(
-    service: Arc<DmuxService>,
+    controller: Arc<DmuxService>,
     cluster: Arc<GroupsService>,
     socket: TcpListener,
     issuer: SiteIssuer,
 ) {
     let listener = Arc::new(Listener {
-        service,
+        controller,
         cluster,
         cluster_authorities: LastText::default(),
         issuer,
-        published: OnceLock::new(),
+        published_at: OnceLock::new(),
     });
     let (accepted, connections) = mpsc::channel(1);
     let handshakes = listener.issuer.tls.clone().listen(socket, accepted);
     tokio::join!(
         handshakes,
         listener.keep_published(),
-        host::keep_published(&listener.service),
+        host::keep_published(&listener.controller),
         listener.answer_all(connections)
     );
 }
 
 impl Listener {
-    /// The deadline of a proposal.
-    fn within(&self) -> Duration {
-        self.service.proposal_deadline()
-    }
-
     /// Keeps this gateway's issuer in the replicated state.
     async fn keep_published(&self) {
         loop {
@@ -122,20 +118,26 @@ impl Listener {
     }
 
     async fn publish(&self) -> Result<(), Status> {
-        let DmuxService { store, config, wall, .. } = &*self.service;
+        let DmuxService { store, config, wall, .. } = &*self.controller;
         let gateway = config.gateway_id();
-        let has_one_address = has_one_address(&self.service.current.borrow().site);
+        let has_one_address = has_one_address(&self.controller.current_config.borrow().site);
         let issuer = Issuer { has_one_address, ..self.issuer.public.clone() };
 
         let is_published = store.read(|r| r.issuers().any(|known| known == (gateway, &issuer)));
         if is_published {
-            self.published.get_or_init(Instant::now);
+            self.published_at.get_or_init(Instant::now);
             return Ok(());
         }
 
+        // The cluster's format version must have the command, and this node must own the gateway.
         let may_publish = store.read(|r| r.level() >= Level::V23 && r.is_held_by(gateway, config.node));
         if may_publish {
-            propose(store, MachineChange::PutIssuer { gateway, issuer }.at(wall.unix_ms()), self.within()).await?;
+            propose(
+                store,
+                MachineChange::PutIssuer { gateway, issuer }.at(wall.unix_ms()),
+                self.controller.proposal_deadline(),
+            )
+            .await?;
         }
         Ok(())
     }
@@ -159,7 +161,7 @@ impl Listener {
     /// Reads one request, and sends its answer.
     async fn exchange(&self, mut connection: Connection) -> Result<(), ExchangeError> {
         let applicant = applicant(&connection).ok_or(ExchangeError::NoKey)?;
-        let is_own_agent = self.service.store.read(|r| self.is_own_agent(r, &applicant));
+        let is_own_agent = self.controller.store.read(|r| self.is_own_agent(r, &applicant));
 
         let max_length = if is_own_agent { MAX_MESSAGE } else { MAX_REQUEST };
         let Ok(received) = timeout(REQUEST_WITHIN, connection.receive_bytes(max_length)).await else {
@@ -172,12 +174,12 @@ impl Listener {
         let leaves = additions.leaves;
 
         // `held` describes the certificates that the machine has, so it has joined before.
-        if request.held.is_some() && self.service.store.read(|r| has_agent(r, &applicant)) {
-            self.service.status.agent_versions.note(applicant.key, &additions.version);
+        if request.held.is_some() && self.controller.store.read(|r| has_agent(r, &applicant)) {
+            self.controller.status_memory.agent_versions.note(applicant.key, &additions.version);
         }
         if is_own_agent && let Some(report) = request.report.take() {
-            *self.service.status.agent_additions.lock() = additions;
-            *self.service.status.agent.lock() = Some((Instant::now(), report));
+            *self.controller.status_memory.agent_additions.lock() = additions;
+            *self.controller.status_memory.agent_report.lock() = Some((Instant::now(), report));
         }
 
         let answer = if leaves { Err(self.remove(&applicant).await) } else { self.answer(&applicant, &request).await };
@@ -187,13 +189,13 @@ impl Listener {
 
     fn is_own_agent(&self, model: &Model, applicant: &Applicant) -> bool {
         let Standing::Trusted(machine) = MachinesView(model).standing(&applicant.key) else { return false };
-        machine.gateway() == Some(self.service.config.gateway_id())
+        machine.gateway() == Some(self.controller.config.gateway_id())
     }
 
     /// Lets the machine join if it has a token, and returns its view of the network, with certificates and further
     /// files.
     async fn answer(&self, applicant: &Applicant, request: &Request) -> Result<Answer, Refused> {
-        let DmuxService { store, wall, .. } = &*self.service;
+        let DmuxService { store, wall, .. } = &*self.controller;
         if let Some(join) = &request.join {
             self.join(applicant, request, join).await?;
         }
@@ -201,7 +203,7 @@ impl Listener {
         let responder = Responder {
             issuer: self.issuer.public.fingerprint,
             certificate_lifetime_s: self.issuer.lifetime_s,
-            is_established: self.published.get().is_some_and(|since| since.elapsed() >= ESTABLISHED_AFTER),
+            is_established: self.published_at.get().is_some_and(|since| since.elapsed() >= ESTABLISHED_AFTER),
         };
         let now = wall.now();
         // One read, so that the gateways, their CAs and the log index belong together.
@@ -220,9 +222,9 @@ impl Listener {
         let [of_machines, of_controllers] = authorities;
         files.push(("ca.crt".to_owned(), self.with_hand_made_authorities(of_controllers).await));
         files.push(("operators.crt".to_owned(), of_machines));
-        if network.own.grants.iter().any(|grant| matches!(grant, Grant::Router { .. }))
-            && let Ok(notice) = serde_json::to_string(&store.read(|r| MachinesView(r).router_notice()))
-        {
+        // `network.own` is the asking machine.
+        let runs_router = network.own.grants.iter().any(|grant| matches!(grant, Grant::Router { .. }));
+        if runs_router && let Ok(notice) = serde_json::to_string(&store.read(|r| MachinesView(r).router_notice())) {
             files.push((RouterNotice::FILE.to_owned(), notice));
         }
         // The file about those of a server's groups that have filters of clients.
@@ -232,7 +234,7 @@ impl Listener {
 
     /// Returns when this replica has the machine with the token's grants.
     async fn join(&self, applicant: &Applicant, request: &Request, join: &Join) -> Result<(), Refused> {
-        let DmuxService { store, wall, .. } = &*self.service;
+        let DmuxService { store, wall, .. } = &*self.controller;
 
         // A repeated join needs no quorum, because the gateway that repeats it may be the voter that the quorum lacks.
         if self.join_step(applicant, join) == Ok(JoinStep::Done) {
@@ -240,12 +242,12 @@ impl Listener {
         }
 
         // The token is checked before a proposal, so that strangers write neither the log nor the audit log.
-        backend::up_to_date(store, self.within()).await.map_err(refused)?;
+        backend::catch_up_with_cluster(store, self.controller.proposal_deadline()).await.map_err(refusal_of_join)?;
         let JoinStep::Propose { command, machine } = self.join_step(applicant, join)? else { return Ok(()) };
         check_family(applicant, request, &machine)?;
         store.read(|r| check_new_gateway(r, applicant, request, &machine))?;
 
-        let outcome = propose(store, *command, self.within()).await;
+        let outcome = propose(store, *command, self.controller.proposal_deadline()).await;
         let invitation = invitation_name(&Token::invitation_of(&join.secret));
         let grants = Grant::list(&machine.grants);
         let entry = LogEntry {
@@ -255,16 +257,16 @@ impl Listener {
             what: format!("machine {}: joins by invitation {invitation}: {grants}", machine.name),
             refused: outcome.as_ref().err().map_or("", Status::message).to_owned(),
         };
-        self.service.audit_log.record(entry).await;
-        outcome.map_err(refused)?;
+        self.controller.audit_log.record(entry).await;
+        outcome.map_err(refusal_of_join)?;
 
-        backend::up_to_date(store, self.within()).await.map_err(refused)
+        backend::catch_up_with_cluster(store, self.controller.proposal_deadline()).await.map_err(refusal_of_join)
     }
 
     /// Removes a machine at its own request. The answer is always a refusal: after a success it is the one that every
     /// removed machine gets.
     async fn remove(&self, applicant: &Applicant) -> Refused {
-        let DmuxService { store, wall, .. } = &*self.service;
+        let DmuxService { store, wall, .. } = &*self.controller;
         let name = store.read(|r| match MachinesView(r).standing(&applicant.key) {
             Standing::Trusted(machine) => Ok(machine.name.clone()),
             Standing::Revoked => Err(Denial::from(MachineRefusal::Revoked)),
@@ -289,7 +291,7 @@ impl Listener {
             },
             refused: outcome.as_ref().err().map_or("", Status::message).to_owned(),
         };
-        self.service.audit_log.record(entry).await;
+        self.controller.audit_log.record(entry).await;
         match outcome {
             Ok(_) => Denial::Removed.into(),
             Err(status) => Refused::Unavailable(status.message().to_owned()),
@@ -297,13 +299,13 @@ impl Listener {
     }
 
     fn join_step(&self, applicant: &Applicant, join: &Join) -> Result<JoinStep, Denial> {
-        self.service.store.read(|r| decide_join(r, applicant, join, self.service.wall.now()))
+        self.controller.store.read(|r| decide_join(r, applicant, join, self.controller.wall.now()))
     }
 
     /// Appends the controllers' CAs that an operator has made, because a new gateway needs them, too.
     async fn with_hand_made_authorities(&self, mut authorities: String) -> String {
-        let DmuxService { store, config, current, .. } = &*self.service;
-        let file = current.borrow().clone();
+        let DmuxService { store, config, current_config, .. } = &*self.controller;
+        let file = current_config.borrow().clone();
         let Some(tls) = &file.cluster.tls else { return authorities };
         // The renewal of certificates reports a file that cannot be read.
         let Some(text) = self.cluster_authorities.read(&tls.ca).await else { return authorities };
@@ -342,7 +344,7 @@ fn is_hand_made(block: &str, ended: &EndedAuthorities) -> bool {
 }
 
 /// The answer to a machine whose join the cluster has not applied.
-fn refused(status: Status) -> Refused {
+fn refusal_of_join(status: Status) -> Refused {
     match status.code() {
         Code::Unavailable => Refused::Unavailable(
             "the sites have no quorum; the token stays valid, so repeat the command once most of them run".to_owned(),

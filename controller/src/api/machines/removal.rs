@@ -37,16 +37,17 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Removes the machine with this key.
 pub(super) async fn remove(cluster: &GroupsService, key: Fingerprint) -> Result<v1::RemoveMachineReply, Status> {
-    let GroupsService { store, wall, within, .. } = cluster;
+    let GroupsService { store, wall, proposal_deadline, .. } = cluster;
     let command = Command::RemoveMachine { at: wall.unix_ms(), key };
-    audit::describe_command(store, &command);
+    audit::note_command(store, &command);
 
-    backend::up_to_date(store, *within).await?;
+    backend::catch_up_with_cluster(store, *proposal_deadline).await?;
     if let Err(status) = backend::require_format(store, Level::V25).await {
         let text = format!("{}. Until then, `dmux revoke --machine` shuts a machine out", status.message());
         return Err(Status::failed_precondition(text));
     }
 
+    // The result has the gateway that runs on this machine, if one does.
     let checked = store.read(|r| MachinesView(r).check_removal(&key).map(|machine| machine?.gateway()));
     let gateway = checked.map_err(|refusal| status_of(&refusal))?;
     let node = match gateway {
@@ -65,7 +66,7 @@ pub(super) async fn remove(cluster: &GroupsService, key: Fingerprint) -> Result<
 
     // The answer names the open tokens that end together with this machine.
     let invitations = store.read(|r| MachinesView(r).invitations_ending_with(&key, wall.unix_ms()));
-    let (_, reply) = propose(store, command, *within).await?;
+    let (_, reply) = propose(store, command, *proposal_deadline).await?;
     let Reply::Revoked { registrations, metalinks } = reply else {
         return Err(Status::internal(format!("the cluster answered a removal with {reply:?}")));
     };
@@ -76,7 +77,7 @@ pub(super) async fn remove(cluster: &GroupsService, key: Fingerprint) -> Result<
         registrations,
         metalinks,
         invitations: invitations.iter().map(invitation_name).collect(),
-        silent: unconfirmed(cluster, "removal").await,
+        silent: unconfirmed_gateways(cluster, "removal").await,
     })
 }
 
@@ -86,20 +87,21 @@ pub(super) async fn withdraw_group(
     key: Fingerprint,
     group: GroupAddress,
 ) -> Result<v1::WithdrawGroupReply, Status> {
-    let GroupsService { store, wall, within, .. } = cluster;
+    let GroupsService { store, wall, proposal_deadline, .. } = cluster;
     let command = Command::WithdrawGroup { at: wall.unix_ms(), key, group };
-    audit::describe_command(store, &command);
+    audit::note_command(store, &command);
 
-    backend::up_to_date(store, *within).await?;
+    backend::catch_up_with_cluster(store, *proposal_deadline).await?;
     backend::require_format(store, Level::V26).await?;
+    // The open tokens that end with the grant; `None` if the machine does not have the grant.
     let checked = store.read(|r| MachinesView(r).check_withdrawal(&key, group, wall.unix_ms()));
     let invitations = checked.map_err(|refusal| status_of(&refusal))?;
 
-    propose(store, command, *within).await?;
+    propose(store, command, *proposal_deadline).await?;
     Ok(v1::WithdrawGroupReply {
         withdrawn: invitations.is_some(),
         invitations: invitations.iter().flatten().map(invitation_name).collect(),
-        silent: unconfirmed(cluster, "withdrawal").await,
+        silent: unconfirmed_gateways(cluster, "withdrawal").await,
     })
 }
 
@@ -148,13 +150,13 @@ fn node_of(model: &Model, gateway: GatewayId) -> Option<NodeId> {
 
 /// Removes a node, and waits until the remaining ones have a leader.
 async fn remove_node(cluster: &GroupsService, node: NodeId) -> Result<(), Status> {
-    let GroupsService { store, within, .. } = cluster;
+    let GroupsService { store, proposal_deadline, .. } = cluster;
     store.remove_member(node, NEW_LEADER_WITHIN).await.map_err(membership_status)?;
 
     let deadline = Instant::now() + NEW_LEADER_WITHIN;
     while Instant::now() < deadline {
         let has_new_leader = store.status().leader.is_some_and(|leader| leader != node);
-        if has_new_leader && backend::up_to_date(store, *within).await.is_ok() {
+        if has_new_leader && backend::catch_up_with_cluster(store, *proposal_deadline).await.is_ok() {
             return Ok(());
         }
         sleep(RETRY_PAUSE).await;
@@ -166,7 +168,7 @@ async fn remove_node(cluster: &GroupsService, node: NodeId) -> Result<(), Status
 }
 
 /// A sentence for each other gateway that may not have applied a change. `change` is its noun.
-async fn unconfirmed(cluster: &GroupsService, change: &str) -> Vec<String> {
+async fn unconfirmed_gateways(cluster: &GroupsService, change: &str) -> Vec<String> {
     // A controller answers a linearizable read only when it has all earlier changes.
     let request = GetRequest { local: true, up_to_date: true, ..GetRequest::default() };
     let mut sentences = Vec::new();

@@ -38,7 +38,7 @@ pub(crate) struct MachinesService {
     /// Used only for its handles to the store and the other controllers.
     pub cluster: Arc<GroupsService>,
     /// Has the last report of this gateway's agent, the daemon that counts the traffic in the machines' tunnels.
-    pub status: Arc<StatusMemory>,
+    pub status_memory: Arc<StatusMemory>,
 }
 
 impl MachinesService {
@@ -103,10 +103,10 @@ impl Machines for MachinesService {
         &self,
         request: Request<v1::InviteMachineRequest>,
     ) -> Result<Response<v1::MachineInvitation>, Status> {
-        let GroupsService { store, wall, within, .. } = &*self.cluster;
+        let GroupsService { store, wall, proposal_deadline, .. } = &*self.cluster;
         let invitation = requested_invitation(request.get_ref(), wall.unix_ms())?;
 
-        backend::up_to_date(store, *within).await?;
+        backend::catch_up_with_cluster(store, *proposal_deadline).await?;
         backend::require_format(store, Level::V23).await?;
         let mut token = store.read(|r| new_token(r, &invitation))?;
         // For machines without IPv4. It is the last address, so that machines try IPv4 first.
@@ -130,7 +130,7 @@ impl Machines for MachinesService {
             Some(maker) => Command::InviteMachine { at, id, invitation, maker: Box::new(maker) },
             None => MachineChange::Invite { id, invitation }.at(at),
         };
-        propose(store, command, *within).await?;
+        propose(store, command, *proposal_deadline).await?;
         Ok(Response::new(answer))
     }
 
@@ -138,10 +138,10 @@ impl Machines for MachinesService {
         &self,
         request: Request<v1::InvitationId>,
     ) -> Result<Response<v1::InvitationId>, Status> {
-        let GroupsService { store, wall, within, .. } = &*self.cluster;
+        let GroupsService { store, wall, proposal_deadline, .. } = &*self.cluster;
         let request = request.into_inner();
 
-        backend::up_to_date(store, *within).await?;
+        backend::catch_up_with_cluster(store, *proposal_deadline).await?;
         let mut ids: Vec<_> = store.read(|r| r.machine_invitations().keys().copied().collect());
         ids.retain(|id| invitation_name(id) == request.id);
         if ids.is_empty() {
@@ -150,19 +150,19 @@ impl Machines for MachinesService {
 
         // Operators see only the start of an id. If two begin alike, the one that is meant must not stay.
         for id in ids {
-            propose(store, MachineChange::Withdraw { id }.at(wall.unix_ms()), *within).await?;
+            propose(store, MachineChange::Withdraw { id }.at(wall.unix_ms()), *proposal_deadline).await?;
         }
         Ok(Response::new(request))
     }
 
     async fn get_machines(&self, request: Request<GetRequest>) -> Result<Response<v1::MachineList>, Status> {
-        let GroupsService { store, wall, within, .. } = &*self.cluster;
+        let GroupsService { store, wall, proposal_deadline, .. } = &*self.cluster;
         let request = request.into_inner();
         if request.up_to_date {
-            backend::up_to_date(store, *within).await?;
+            backend::catch_up_with_cluster(store, *proposal_deadline).await?;
         }
 
-        let tunnels = match &*self.status.agent.lock() {
+        let tunnels = match &*self.status_memory.agent_report.lock() {
             Some((_, report)) => report.tunnels.clone(),
             None => Vec::new(),
         };

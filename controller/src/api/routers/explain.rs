@@ -65,7 +65,7 @@ pub(crate) struct Explainer<'a> {
     pub config: Arc<ConfigFile>,
     pub store: &'a Store<Replicated>,
     /// The replica, together with the registrations that were accepted without a quorum.
-    pub state: &'a KnownState,
+    pub known_state: &'a KnownState,
     /// The actor's inbox.
     pub inputs: &'a mpsc::Sender<Input>,
     /// `None` if the switch is not connected.
@@ -100,17 +100,18 @@ impl Explainer<'_> {
             return self.forward(request).await;
         }
 
+        // The MLI is a metalink's number at its gateway, and 0 means a packet from a client.
         let metalink = if request.mli == 0 { None } else { Some(MetalinkId { gateway: own, mli: Mli(request.mli) }) };
-        let question = self.state.read(|r| match metalink {
+        let question = self.known_state.read(|r| match metalink {
             Some(id) => metalinks::question(r, &self.config, id, &request, self.wall.unix_ms()),
             None => question(r, self.config.gateway.address, &request),
         })?;
         let comparison = self.compare_until_settled(question).await?;
 
-        let mut answer = self.state.read(|r| explanation(r, own, question, &comparison.in_plan));
-        let service = Service::Protocol(question.destination.protocol);
+        let mut answer = self.known_state.read(|r| explanation(r, own, question, &comparison.in_plan));
+        let protocol = Service::Protocol(question.destination.protocol);
         if let Ok(client) = request.client.parse()
-            && let Some(prefix) = self.state.read(|r| r.denied_by(service, client))
+            && let Some(prefix) = self.known_state.read(|r| r.denied_by(protocol, client))
         {
             answer.denied_by = prefix.to_string();
         }
@@ -159,7 +160,7 @@ impl Explainer<'_> {
 
     async fn compare(&self, question: Question) -> Result<Comparison, Status> {
         let in_switch = self.walk_switch(question).await;
-        let in_plan = self.ask_actor(question, in_switch.as_ref().ok()).await?;
+        let in_plan = self.planned_path(question, in_switch.as_ref().ok()).await?;
 
         let mut proof = Vec::new();
         if let Ok(path) = &in_switch {
@@ -172,11 +173,13 @@ impl Explainer<'_> {
 
     /// Adds the entries that translate an IPv6 client's packets to the proof.
     async fn add_ipv6_entries(&self, client: Ipv6Addr, question: Question, answer: &mut v1::Explanation) {
-        let address = self.state.read(|r| Ipv6View(r).address_of(question.service));
+        // The client sends to the IPv6 address that belongs to this anycast address, which is called its twin.
+        let anycast_address = question.service;
+        let address = self.known_state.read(|r| Ipv6View(r).address_of(anycast_address));
         let Some((session, address)) = self.session.as_ref().zip(address) else { return };
 
         let service = Service::Protocol(question.destination.protocol);
-        let visit = Ipv6Visit { client, service, address, twin: question.service };
+        let visit = Ipv6Visit { client, service, address, twin: anycast_address };
         match visit.read(session, self.inputs).await {
             Ok(entries) => answer.proof = entries.around(std::mem::take(&mut answer.proof)),
             Err(why) => answer.no_proof = why.to_string(),
@@ -216,13 +219,14 @@ impl Explainer<'_> {
     }
 
     /// Asks for the planned path, and for the planned entry of each lookup that was `walked` in the switch.
-    async fn ask_actor(&self, question: Question, walked: Option<&PacketPath>) -> Result<PlannedPath, Status> {
+    async fn planned_path(&self, question: Question, walked: Option<&PacketPath>) -> Result<PlannedPath, Status> {
         let lookups = walked.into_iter().flat_map(PacketPath::hops).map(|hop| hop.lookup.clone()).collect();
         let leaving = walked.and_then(|path| path.there.leaving());
         let presence = leaving.map_or(Presence::Unknown, |leaving| leaving.presence);
 
-        let asked =
-            backend::actor(self.inputs, |answer| Input::Explain(PathQuestion { question, presence, lookups, answer }));
+        let asked = backend::ask_actor(self.inputs, |answer| {
+            Input::Explain(PathQuestion { question, presence, lookups, answer })
+        });
         match tokio::time::timeout(ACTOR_DEADLINE, asked).await {
             Ok(answer) => answer,
             Err(_) => Err(Status::unavailable("the controller is too busy to answer; ask again")),

@@ -52,7 +52,7 @@ pub(crate) async fn probe(
         ..ExplainRequest::default()
     };
     let own = explainer.config.gateway.address;
-    let question = explainer.state.read(|r| question(r, own, &asked))?;
+    let question = explainer.known_state.read(|r| question(r, own, &asked))?;
 
     let Some(session) = &explainer.session else {
         let why = &explainer.snapshot.switch.detail;

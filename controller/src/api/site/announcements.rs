@@ -48,7 +48,7 @@ impl DmuxService {
 
         let mut own = self.announcement.to_message(self.config.gateway_id(), &self.wall);
         // Such a gateway, for example a cloud VM, is reached at its machine's address, and not by anycast.
-        own.has_one_address = has_one_address(&self.current.borrow().site);
+        own.has_one_address = has_one_address(&self.current_config.borrow().site);
         all.announcements.push(own);
         all.announcements.sort_by_key(|announcement| announcement.gateway);
         all
@@ -58,6 +58,7 @@ impl DmuxService {
     pub(crate) async fn set_draining(&self, request: v1::DrainGatewayRequest) -> Result<v1::DrainGatewayReply, Status> {
         let v1::DrainGatewayRequest { gateway: id, draining } = request;
         let deadline = Instant::now() + MAX_WAIT_WITH_DISK;
+        // All controllers must run a release that has the command.
         require_format(&self.store, Level::V20).await?;
         let found = self.store.read(|r| {
             let gateway = r.gateway(GatewayId(id.try_into().ok()?))?.id;
@@ -101,7 +102,7 @@ impl DmuxService {
                 Ok(index) => {
                     // If this controller's disk hangs, the others commit the drain, but the replica here never applies
                     // it. A local drain then makes it take effect.
-                    if !self.applies(index, deadline).await {
+                    if !self.replica_applies_in_time(index, deadline).await {
                         self.local_drain.request(draining, Instant::now()).await;
                     }
                     return Ok(v1::DrainGatewayReply { changed, ..Default::default() });
@@ -111,7 +112,7 @@ impl DmuxService {
             }
         }
 
-        audit::describe_command(&self.store, &command);
+        audit::note_command(&self.store, &command);
         let is_stored = self.local_drain.request(draining, deadline).await;
         Ok(v1::DrainGatewayReply { changed, unconfirmed: true, not_stored: !is_stored })
     }
@@ -127,7 +128,7 @@ impl DmuxService {
     }
 
     /// Whether this controller's replica applies a committed entry soon.
-    async fn applies(&self, index: u64, deadline: Instant) -> bool {
+    async fn replica_applies_in_time(&self, index: u64, deadline: Instant) -> bool {
         let mut applied = self.store.changed();
         let deadline = deadline.min(Instant::now() + REPLICA_WITHIN);
         tokio::time::timeout_at(deadline, applied.wait_for(|applied| *applied >= index)).await.is_ok()

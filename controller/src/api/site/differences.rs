@@ -38,11 +38,13 @@ type Found = Vec<(Difference, String)>;
 
 impl DmuxService {
     /// A client of the controller of `gateway`; `None` if it is this one.
-    fn controller_of(&self, gateway: u32) -> Result<Option<DmuxClient<PeerChannel>>, Status> {
+    fn other_controller_of(&self, gateway: u32) -> Result<Option<DmuxClient<PeerChannel>>, Status> {
+        // In a request, 0 means the gateway of the controller that is asked.
         if gateway == 0 || gateway == u32::from(self.config.gateway.id) {
             return Ok(None);
         }
 
+        // No gateway has the id 0, so a number that is too large is not found.
         let id = u16::try_from(gateway).map_or(GatewayId(0), GatewayId);
         let node = self.store.read(|r| r.gateway(id).map(|gateway| gateway.node));
         let node = node.ok_or_else(|| {
@@ -53,7 +55,7 @@ impl DmuxService {
 
     /// Reads a switch and compares it with its plan.
     pub(crate) async fn differences(&self, name: v1::SwitchName) -> Result<Response<v1::Differences>, Status> {
-        if let Some(mut controller) = self.controller_of(name.gateway)? {
+        if let Some(mut controller) = self.other_controller_of(name.gateway)? {
             return controller.get_differences(name).await;
         }
         Ok(Response::new(self.differences_message(self.own_differences().await?)))
@@ -64,8 +66,8 @@ impl DmuxService {
     pub(crate) async fn correct_switch(&self, name: v1::SwitchName) -> Result<Response<v1::Differences>, Status> {
         let id = if name.gateway == 0 { self.config.gateway.id.into() } else { name.gateway };
         let gateway = u16::try_from(id).map_or_else(|_| id.to_string(), |id| gateway_name(&self.store, GatewayId(id)));
-        audit::describe_change(&format!("switch of gateway {gateway}: what differs from the plan is written"));
-        if let Some(mut controller) = self.controller_of(name.gateway)? {
+        audit::note_change(&format!("switch of gateway {gateway}: what differs from the plan is written"));
+        if let Some(mut controller) = self.other_controller_of(name.gateway)? {
             return controller.sync_switch(name).await;
         }
 
@@ -108,7 +110,7 @@ impl DmuxService {
 
     /// Reads the switch once, and compares it with the present plan.
     async fn compare(&self, session: &Session) -> Result<Found, Status> {
-        let reading = io::read_back_where(session, |table| self.tables.contains(&table));
+        let reading = io::read_back_where(session, |table| self.program_table_ids.contains(&table));
         let read = match tokio::time::timeout(READ_WITHIN, reading).await {
             Ok(Ok(read)) => read,
             Ok(Err(error)) => return Err(Status::unavailable(format!("the switch cannot be read: {error}"))),
@@ -117,6 +119,6 @@ impl DmuxService {
 
         // The actor runs this closure on its own state.
         let compare = move |inside: ActorView<'_>| inside.reconciler.compare(inside.planner.plan(), read);
-        backend::actor(&self.inputs, |answer| Input::Inspect(Inspection::new(compare, answer))).await
+        backend::ask_actor(&self.inputs, |answer| Input::Inspect(Inspection::new(compare, answer))).await
     }
 }

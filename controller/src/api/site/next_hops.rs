@@ -22,7 +22,7 @@ impl DmuxService {
     /// The next hops of all gateways, or only of this one if `local`; ordered by gateway and name. Gateways whose
     /// controllers do not answer are named in the field `silent`.
     pub(crate) async fn next_hops(&self, local: bool) -> Result<v1::NextHops, Status> {
-        let own = backend::actor(&self.inputs, Input::NextHops);
+        let own = backend::ask_actor(&self.inputs, Input::NextHops);
         if local {
             return Ok(v1::NextHops { next_hops: own.await?, silent: Vec::new() });
         }

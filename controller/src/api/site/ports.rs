@@ -40,7 +40,7 @@ impl DmuxService {
     async fn own_ports(&self) -> Vec<v1::Port> {
         let reading = self.read_ports().await;
         let violations = self.snapshot.borrow().violations.clone();
-        let site = &self.current.borrow().site;
+        let site = &self.current_config.borrow().site;
 
         let mut ports = Vec::new();
         for port in &site.ports {

@@ -54,9 +54,11 @@ impl DmuxService {
     async fn other_switches(&self) -> Vec<v1::Switch> {
         let answering = self.store.reachable_members(ANSWER_WITHIN).await;
         let others = self.store.read(|r| other_gateways(r, self.config.gateway_id()));
+        // The reports are needed only for how long a controller has been silent, which the leader knows.
+        let needs_probes = false;
         let (answers, reports) = tokio::join!(
             call_each(&self.store, others, &answering, PEER_DEADLINE, |_, peer| switch_of(peer)),
-            self.gateway_reports(&answering, false)
+            self.gateway_reports(&answering, needs_probes)
         );
 
         let raft = self.store.status();
@@ -105,7 +107,7 @@ impl DmuxService {
             resync_us: status.last_resync.map_or(0, |time| time.as_micros() as u64),
             tables: snapshot.tables,
             // The programs that have this table also answer the test packets in tunnels between gateways.
-            answers_tunnel_checks: self.tables.contains(&SecondChanceTable::TABLE_ID),
+            answers_tunnel_checks: self.program_table_ids.contains(&SecondChanceTable::TABLE_ID),
             drops_read: drops.is_some(),
             drops: drops.unwrap_or_default(),
             packet_ins: snapshot.packet_ins,
@@ -118,7 +120,7 @@ impl DmuxService {
     }
 
     async fn read_switch(&self, session: &Session, snapshot: &Snapshot) -> SwitchReading {
-        let local = backend::actor(&self.inputs, Input::Local);
+        let local = backend::ask_actor(&self.inputs, Input::Local);
         let read = async { tokio::join!(io::drops(session), session.read_port_states(), local) };
         let (drops, ports, arp) = match tokio::time::timeout(READ_WITHIN, read).await {
             Ok((drops, ports, local)) => {
@@ -128,7 +130,7 @@ impl DmuxService {
             Err(_) => Default::default(),
         };
 
-        let site = &self.current.borrow().site;
+        let site = &self.current_config.borrow().site;
         let dead_uplinks = match ports {
             Some(ports) => links::dead_uplinks(site, &ports, &arp),
             // The switch does not report links.

@@ -24,16 +24,16 @@ use crate::internal::model::table_sizes::TableSizes;
 const PAUSES: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(600) };
 
 /// Runs until the controller stops.
-pub(crate) async fn follow(service: Arc<DmuxService>) {
+pub(crate) async fn follow(controller: Arc<DmuxService>) {
     let mut sizes_by_gateway = BTreeMap::new();
     let mut tunnel_responders = BTreeSet::new();
     let mut pause = PAUSES.min;
     loop {
-        let is_gateway_new = wait_for_new_gateway(&service, pause).await;
+        let is_gateway_new = wait_for_new_gateway(&controller, pause).await;
         pause = if is_gateway_new { PAUSES.min } else { PAUSES.after(pause) };
 
         // A controller that does not answer reports no tables, so its last known ones stay.
-        let switches = service.all_switches().await;
+        let switches = controller.all_switches().await;
         let gateways: BTreeSet<_> = switches.iter().map(|switch| switch.gateway).collect();
         sizes_by_gateway.retain(|gateway, _| gateways.contains(gateway));
         for switch in &switches {
@@ -48,15 +48,15 @@ pub(crate) async fn follow(service: Arc<DmuxService>) {
 
         let smallest = sizes_by_gateway.values().copied().fold(TableSizes::UNLIMITED, TableSizes::shared_with);
         let result = Input::SwitchTables { smallest, answering: tunnel_responders.clone() };
-        if service.inputs.send(result).await.is_err() {
+        if controller.inputs.send(result).await.is_err() {
             return;
         }
     }
 }
 
 /// Waits until the cluster has more gateways, for `pause` at most. Returns whether it has.
-async fn wait_for_new_gateway(service: &DmuxService, pause: Duration) -> bool {
-    let count = || service.store.read(|r| r.gateways().count());
+async fn wait_for_new_gateway(controller: &DmuxService, pause: Duration) -> bool {
+    let count = || controller.store.read(|r| r.gateways().count());
     let before = count();
     let end = Instant::now() + pause;
     while Instant::now() < end {

@@ -41,7 +41,7 @@ pub(super) struct Offers {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Offer<T> {
     pub service: T,
-    pub state: Supply<T>,
+    pub supply: Supply<T>,
 }
 
 /// Who serves the clients of an offer, according to the plan.
@@ -66,8 +66,8 @@ pub(super) struct Clients<'a> {
 impl Clients<'_> {
     /// Adds all findings. `recent` are the protocols that have had routers lately.
     pub fn check(&self, findings: &mut Findings, recent: &RecentProtocols) -> Offers {
-        self.reports(findings);
-        Offers { protocols: self.routers(findings, recent), groups: self.groups(findings) }
+        self.check_reports(findings);
+        Offers { protocols: self.check_routers(findings, recent), groups: self.check_groups(findings) }
     }
 
     fn own_name(&self) -> String {
@@ -103,17 +103,18 @@ impl Clients<'_> {
         expected
     }
 
-    fn routers(&self, findings: &mut Findings, recent: &RecentProtocols) -> Vec<Offer<Destination>> {
+    fn check_routers(&self, findings: &mut Findings, recent: &RecentProtocols) -> Vec<Offer<Destination>> {
         let Self { model, view, .. } = self;
         let mut offers = Vec::new();
         for destination in self.expected_destinations(recent) {
             if self.is_served(destination) {
-                offers.push(Offer { service: destination, state: Supply::By(destination) });
+                offers.push(Offer { service: destination, supply: Supply::By(destination) });
                 continue;
             }
-            offers.push(Offer { service: destination, state: Supply::Failing });
+            offers.push(Offer { service: destination, supply: Supply::Failing });
 
             let failed = self.routers_of(destination).next();
+            // It has had a router lately, or clients ask for it and get none (`unrouted`).
             let has_clients = failed.is_some()
                 || recent.0.contains_key(&destination)
                 || view.unrouted.contains(&destination.protocol);
@@ -177,9 +178,10 @@ impl Clients<'_> {
         }
     }
 
-    fn groups(&self, findings: &mut Findings) -> Vec<Offer<GroupAddress>> {
+    fn check_groups(&self, findings: &mut Findings) -> Vec<Offer<GroupAddress>> {
         let Self { model, view, .. } = self;
         let scope_targets: BTreeSet<_> = Ipv6View(model).all_scopes().map(|(.., to)| to).collect();
+        // `members` are those at this gateway, and `elsewhere` those that other gateways have reported.
         let has_members = |group| view.local.members.contains_key(group) || view.local.elsewhere.contains_key(group);
 
         let mut offers = Vec::new();
@@ -193,13 +195,13 @@ impl Clients<'_> {
             let fault = view.groups.get(address).copied();
             let scope_of_all =
                 model.scopes(*address).iter().find(|(clients, to)| clients.length() == 0 && has_members(to));
-            let state = match scope_of_all {
+            let supply = match scope_of_all {
                 Some((_, to)) => Supply::By(*to),
                 None if fault.is_none() && has_members(address) => Supply::By(*address),
                 None => Supply::Failing,
             };
-            offers.push(Offer { service: *address, state });
-            if matches!(state, Supply::By(_)) {
+            offers.push(Offer { service: *address, supply });
+            if matches!(supply, Supply::By(_)) {
                 continue;
             }
 
@@ -263,7 +265,7 @@ impl Clients<'_> {
     }
 
     /// Problems that routers report.
-    fn reports(&self, findings: &mut Findings) {
+    fn check_reports(&self, findings: &mut Findings) {
         let ClientView { local, diagnosis, .. } = self.view;
         for (key, report) in &diagnosis.problems {
             let severity = if report.affects_clients { Severity::Critical } else { Severity::Warning };

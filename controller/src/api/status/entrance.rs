@@ -27,19 +27,19 @@ const MAX_GROUPS: usize = 32;
 const INTERFACE_ID_BITS: u32 = 64;
 
 /// Runs until the controller stops.
-pub(super) async fn check(service: &DmuxService) {
+pub(super) async fn check(controller: &DmuxService) {
     loop {
         tokio::time::sleep(PAUSE).await;
-        let routes = routes(service).await;
-        service.status.entrance.round(&routes).await;
+        let routes = routes(controller).await;
+        controller.status_memory.entrance.round(&routes).await;
     }
 }
 
 /// The checks of the next round, each with the source address that the kernel would use.
-async fn routes(service: &DmuxService) -> Vec<Route> {
-    let file = service.current.borrow().clone();
+async fn routes(controller: &DmuxService) -> Vec<Route> {
+    let file = controller.current_config.borrow().clone();
     // Gateways with one address, such as cloud VMs, have no anycast prefix that an upstream router knows.
-    if file.routing.skips_entrance_checks || service.store.read(|r| has_one_address_gateways(r)) {
+    if file.routing.skips_entrance_checks || controller.store.read(|r| has_one_address_gateways(r)) {
         return Vec::new();
     }
     let uplink_networks = UplinkNetworks::of(&file.routing);
@@ -47,16 +47,16 @@ async fn routes(service: &DmuxService) -> Vec<Route> {
         return Vec::new();
     }
 
-    let served = backend::actor(&service.inputs, |reply| Input::ServedTcpGroups { most: MAX_GROUPS, reply });
+    let served = backend::ask_actor(&controller.inputs, |reply| Input::ServedTcpGroups { most: MAX_GROUPS, reply });
     let groups = served.await.unwrap_or_default();
-    let candidates = service.state.read(|model| candidates(model, &groups));
+    let candidates = controller.known_state.read(|model| candidates(model, &groups));
 
     let mut routes = Vec::new();
     for to in candidates {
         let Some(from) = source_to(to.address()) else { continue };
         let route = Route { from, to };
         let passes_router = uplink_networks.contain(from) && !is_redirected(to.address());
-        if passes_router && !service.state.read(|model| is_denied(model, route)) {
+        if passes_router && !controller.known_state.read(|model| is_denied(model, route)) {
             routes.push(route);
         }
     }
@@ -66,23 +66,25 @@ async fn routes(service: &DmuxService) -> Vec<Route> {
 /// The addresses to check: the one at which routers and servers register, and those of the served TCP `groups`. A group
 /// is a load-balanced address and port.
 fn candidates(model: &Model, groups: &[GroupAddress]) -> Vec<Target> {
-    let mut all = vec![Target::Registration(model.config().registration)];
+    let mut targets = vec![Target::Registration(model.config().registration)];
     // In a cluster that machines can join with a token, the groups' servers may be such machines. Their idle traffic
     // has to stay low, so no group is checked.
-    if model.issuers().next().is_some() {
-        return all;
+    let takes_tokens = model.issuers().next().is_some();
+    if takes_tokens {
+        return targets;
     }
 
     for &group in groups {
         // A group with only an IPv6 address has a hidden IPv4 one, which no network routes.
         if !twin::HIDDEN.contains(*group.address.ip()) {
-            all.push(Target::Group { address: group.address.into(), group });
+            targets.push(Target::Group { address: group.address.into(), group });
         }
-        if let Some(ipv6) = Ipv6View(model).given().get(group.address.ip()) {
-            all.push(Target::Group { address: SocketAddr::from((*ipv6, group.address.port())), group });
+        let ipv6_address = Ipv6View(model).given().get(group.address.ip()).copied();
+        if let Some(ipv6) = ipv6_address {
+            targets.push(Target::Group { address: SocketAddr::from((ipv6, group.address.port())), group });
         }
     }
-    all
+    targets
 }
 
 fn is_denied(model: &Model, route: Route) -> bool {

@@ -16,8 +16,8 @@ const REMEDY: &str = "if the cluster's value is right, correct the file, and res
 
 impl OwnChecks<'_> {
     /// Compares this controller's file with the cluster's configuration.
-    pub fn founders(&mut self, cluster: &Config) {
-        let file = &self.service.config;
+    pub fn check_founders(&mut self, cluster: &Config) {
+        let file = &self.controller.config;
         // The file was checked at the start.
         let Ok(own) = file.dmux.to_cluster() else { return };
         for cause in disagreements(&own, file.cluster.members.len(), cluster) {

@@ -58,6 +58,15 @@ const MAX_UNKNOWN_PROTOCOLS: usize = 3;
 const RENEW_CERTIFICATE: &str = "`dmux ca renew --ca DIR --cert FILE` for it or its provider; on a machine that has joined, see \
                                  `journalctl -u dmux-agent`";
 
+/// Which checks a controller makes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    OwnGateway,
+    /// Also those of the replicated state that are the same at every controller, which only the one that the operator
+    /// asks should report.
+    WithCluster,
+}
+
 /// The result of all checks of one gateway.
 #[derive(Debug, Default)]
 pub(super) struct GatewayStatus {
@@ -129,48 +138,46 @@ struct CheckContext<'a> {
     names: &'a GatewayNames,
     observed: &'a Observed,
     health: Health,
-    /// See [`DmuxService::gateway_status`].
-    checks_cluster: bool,
+    extent: Extent,
 }
 
 impl DmuxService {
-    /// Runs all checks. `checks_cluster` adds those of the replicated state that are the same at every controller,
-    /// which only the one that the operator asks should report.
-    pub(super) async fn gateway_status(&self, names: &GatewayNames, checks_cluster: bool) -> GatewayStatus {
+    /// Runs all checks.
+    pub(super) async fn gateway_status(&self, names: &GatewayNames, extent: Extent) -> GatewayStatus {
         let (readings, observed) = self.gather().await;
         let mut findings = Findings::default();
         let name = names.name(self.config.gateway_id());
         let programs = self.programs(&name, &readings.switch);
 
         // The checks that need no answer of the actor.
-        let mut own = OwnChecks { service: self, name: &name, findings: &mut findings };
+        let mut own = OwnChecks { controller: self, name: &name, findings: &mut findings };
         self.check_controller_and_machine(&mut own, &readings);
         let mut health = self.check_health(&mut own);
         let is_announcing = health.is_announcing;
         let Some(observed) = observed else {
-            own.unanswered(ACTOR_DEADLINE);
+            own.report_silent_actor(ACTOR_DEADLINE);
             return GatewayStatus { findings, programs, is_announcing, ..GatewayStatus::default() };
         };
 
         // A switch that has just frozen loses its next hops before it counts as hanging.
         let has_lost_next_hop = observed.next_hops.iter().any(|hop| hop.state() == NextHopState::Unreachable);
         if !health.is_switch_down && readings.is_switch_silent && has_lost_next_hop {
-            own.hung_switch(health.outage);
+            own.report_hung_switch(health.outage);
             health.is_switch_down = true;
         }
-        own.members(&observed.members, &observed.view.diagnosis);
+        own.check_members(&observed.members, &observed.view.diagnosis);
         if !health.is_switch_down {
-            own.ipv6(&observed.members);
+            own.check_ipv6(&observed.members);
         }
 
         // Only a switch that reports no links can suffer from offloaded checksums: dmux's own switch completes them,
         // and a Tofino gets none.
         let may_get_bad_checksums = readings.switch.links.is_none() && !health.is_switch_down;
         self.remember_protocols(&observed.view.unrouted);
-        let context = CheckContext { name: &name, names, observed: &observed, health, checks_cluster };
+        let context = CheckContext { name: &name, names, observed: &observed, health, extent };
         let ledger = self.check_services_and_promises(&context, readings, &mut findings);
         if may_get_bad_checksums {
-            OwnChecks { service: self, name: &name, findings: &mut findings }.checksums();
+            OwnChecks { controller: self, name: &name, findings: &mut findings }.check_checksums();
         }
 
         let unknown_protocols = self.unknown_protocols(&observed.view.unrouted);
@@ -179,14 +186,14 @@ impl DmuxService {
 
     /// The checks that need no answer of the actor, and that either may be critical or have a result for later checks.
     fn check_health(&self, own: &mut OwnChecks<'_>) -> Health {
-        let is_announcing = own.announcement();
+        let is_announcing = own.check_announcement();
         let outage = if is_announcing { Severity::Critical } else { Severity::Warning };
-        own.replacement(outage);
-        self.store.read(|model| own.features(model, outage));
+        own.check_replacement(outage);
+        self.store.read(|model| own.check_features(model, outage));
 
-        let is_disk_failing = own.disk();
-        let agent = own.agent(outage);
-        let is_switch_down = own.switch(outage);
+        let is_disk_failing = own.check_disk();
+        let agent = own.check_agent(outage);
+        let is_switch_down = own.check_switch(outage);
         Health { is_announcing, outage, is_switch_down, is_disk_failing, agent }
     }
 
@@ -202,15 +209,15 @@ impl DmuxService {
         let Health { outage, is_switch_down, is_disk_failing, agent, .. } = health;
         let Readings { switch, queue_problems, disk, .. } = readings;
 
-        let file = self.current.borrow().clone();
+        let file = self.current_config.borrow().clone();
         let gateway = self.config.gateway_id();
         let queues = self.queues(queue_problems.as_deref());
         let announcement = self.announcement.to_message(gateway, &self.wall).state();
         let speaks_bgp = self.announcement.via == Some(AnnounceVia::Bgp);
-        let entrance = self.status.entrance.passages(speaks_bgp && announcement == AnnouncementState::Announced);
-        let from_agent = self.status.agent_additions.lock().clone();
+        let entrance = self.status_memory.entrance.passages(speaks_bgp && announcement == AnnouncementState::Announced);
+        let from_agent = self.status_memory.agent_additions.lock().clone();
 
-        self.state.read(|model| {
+        self.known_state.read(|model| {
             let offers = self.check_services(model, context, &from_agent, findings);
             let facts = Facts {
                 name,
@@ -255,12 +262,12 @@ impl DmuxService {
         from_agent: &Additions,
         findings: &mut Findings,
     ) -> Offers {
-        let CheckContext { name, names, observed, health, checks_cluster } = *context;
+        let CheckContext { name, names, observed, health, extent } = *context;
         let Observed { members, view, evidence, .. } = observed;
 
         let mut of_clients = Findings::default();
         let clients = Clients { model, view, names, outage: health.outage };
-        let offers = clients.check(&mut of_clients, &self.status.protocols.lock());
+        let offers = clients.check(&mut of_clients, &self.status_memory.protocols.lock());
         // If nothing passes the switch, routers and members only seem to fail.
         if !is_cut_off(health.is_switch_down, evidence) {
             findings.extend(of_clients.into_list());
@@ -273,11 +280,11 @@ impl DmuxService {
             }
         }
 
-        services::groups_at_peers(findings, model);
-        services::drained_members(findings, model, members);
-        if checks_cluster {
-            services::routers(findings, model, self.wall.unix_ms());
-            services::peers(findings, model, self.wall.unix_ms());
+        services::check_groups_at_peers(findings, model);
+        services::check_drained_members(findings, model, members);
+        if extent == Extent::WithCluster {
+            services::check_routers(findings, model, self.wall.unix_ms());
+            services::check_peers(findings, model, self.wall.unix_ms());
         }
         offers
     }
@@ -286,9 +293,9 @@ impl DmuxService {
     /// second result is `None` if the actor has not answered.
     async fn gather(&self) -> (Readings, Option<Observed>) {
         let (certificates, is_left_out, observed, switch, queue_problems) = tokio::join!(
-            self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()),
+            self.status_memory.seen_certificates(&self.inputs, &self.store, self.wall.now()),
             self.is_left_out(),
-            timeout(ACTOR_DEADLINE, self.ask_actor()),
+            timeout(ACTOR_DEADLINE, self.actor_observations()),
             timeout(SWITCH_DEADLINE, self.ask_switch()),
             timeout(SWITCH_DEADLINE, priorities::problems(self))
         );
@@ -301,23 +308,23 @@ impl DmuxService {
             is_switch_silent: switch.is_err(),
             switch: switch.unwrap_or_default(),
             queue_problems: queue_problems.ok(),
-            disk: self.status.write_tests.latest(self.store.sync_times().running_for),
+            disk: self.status_memory.write_tests.latest(self.store.sync_times().running_for),
         };
         (readings, observed.ok().and_then(Result::ok))
     }
 
     /// The checks whose findings are only warnings, and whose results no later check needs.
     fn check_controller_and_machine(&self, own: &mut OwnChecks<'_>, readings: &Readings) {
-        own.controller();
-        own.access_links();
-        own.user_tables();
-        self.store.read(|model| own.founders(model.config()));
-        own.kernel_rules();
-        own.interfaces();
-        own.quorum(readings.is_left_out, readings.refusal.as_deref(), &readings.disk);
+        own.check_controller();
+        own.check_access_links();
+        own.check_user_tables();
+        self.store.read(|model| own.check_founders(model.config()));
+        own.check_kernel_rules();
+        own.check_interfaces();
+        own.check_quorum(readings.is_left_out, readings.refusal.as_deref(), &readings.disk);
 
         if let Some(port_faults) = &readings.switch.port_faults {
-            own.ports(port_faults);
+            own.check_ports(port_faults);
         }
         for problem in readings.queue_problems.iter().flatten() {
             own.warn(Kind::NoPriority, &problem.cause, &problem.remedy);
@@ -329,19 +336,19 @@ impl DmuxService {
 
     /// The first of the `unrouted` protocols that have had no router lately.
     fn unknown_protocols(&self, unrouted: &BTreeSet<ProtocolId>) -> Vec<ProtocolId> {
-        let recent = self.status.protocols.lock();
+        let recent = self.status_memory.protocols.lock();
         let unknown = unrouted.iter().filter(|protocol| !recent.0.contains_key(&Destination::any(**protocol)));
         unknown.take(MAX_UNKNOWN_PROTOCOLS).copied().collect()
     }
 
-    async fn ask_actor(&self) -> Result<Observed, Status> {
+    async fn actor_observations(&self) -> Result<Observed, Status> {
         let (mut next_hops, members, view, evidence) = tokio::try_join!(
-            backend::actor(&self.inputs, Input::NextHops),
-            backend::actor(&self.inputs, |reply| Input::Membership(Membership::ListMembers(reply))),
-            backend::actor(&self.inputs, Input::Clients),
-            backend::actor(&self.inputs, Input::Evidence),
+            backend::ask_actor(&self.inputs, Input::NextHops),
+            backend::ask_actor(&self.inputs, |reply| Input::Membership(Membership::ListMembers(reply))),
+            backend::ask_actor(&self.inputs, Input::Clients),
+            backend::ask_actor(&self.inputs, Input::Evidence),
         )?;
-        let port_to_agent = agent_port(&self.current.borrow().site).map(u32::from);
+        let port_to_agent = agent_port(&self.current_config.borrow().site).map(u32::from);
         next_hops.retain(|hop| Some(hop.port) != port_to_agent);
         Ok(Observed { next_hops, members, view, evidence })
     }
@@ -371,10 +378,10 @@ impl DmuxService {
         if problems.is_some_and(|problems| !problems.is_empty()) {
             return Queues::Faulty;
         }
-        if !priorities::are_promised(self) {
+        if !priorities::has_promised_rates(self) {
             return Queues::Unused;
         }
-        if self.current.borrow().routing.has_priority_queues {
+        if self.current_config.borrow().routing.has_priority_queues {
             return Queues::Vouched;
         }
         if problems.is_some() { Queues::InOrder } else { Queues::Unread }
@@ -390,7 +397,7 @@ impl DmuxService {
             SwitchReport { .. } => {}
         }
 
-        for (key, version) in self.status.agent_versions.recent() {
+        for (key, version) in self.status_memory.agent_versions.recent() {
             let name = self.store.read(|r| match MachinesView(r).standing(&key) {
                 Standing::Trusted(machine) => Some(machine.name.clone()),
                 _ => None,

@@ -12,9 +12,9 @@ use crate::site::SiteConfig;
 
 impl OwnChecks<'_> {
     /// Compares the kernel's interfaces with the site's next hops.
-    pub fn interfaces(&mut self) {
+    pub fn check_interfaces(&mut self) {
         let links = Netlink::open(libc::NETLINK_ROUTE).and_then(|socket| Link::all(&socket)).unwrap_or_default();
-        let file = self.service.current.borrow().clone();
+        let file = self.controller.current_config.borrow().clone();
         for Problem { cause, remedy } in low_mtus(&file.site, &links) {
             self.warn(Kind::Port, &cause, &remedy);
         }

@@ -16,9 +16,10 @@ use crate::internal::statistics::ListedMember;
 
 impl OwnChecks<'_> {
     /// `members` are those that have joined at this gateway.
-    pub fn ipv6(&mut self, members: &[ListedMember]) {
-        let service = self.service;
-        if let Some((prefix, Some(fault))) = service.announcement.status.borrow().ipv6 {
+    pub fn check_ipv6(&mut self, members: &[ListedMember]) {
+        let controller = self.controller;
+        // The status has the cluster's IPv6 prefix, and the reason if this gateway withholds it.
+        if let Some((prefix, Some(fault))) = controller.announcement.status.borrow().ipv6 {
             self.warn(
                 Kind::NotAnnounced,
                 &format!("{prefix} is not announced: {fault}"),
@@ -26,16 +27,16 @@ impl OwnChecks<'_> {
             );
         }
 
-        let remedy = if !service.tables.contains(&Ipv6AddressTable::TABLE_ID) {
+        let remedy = if !controller.program_table_ids.contains(&Ipv6AddressTable::TABLE_ID) {
             "let them join at a gateway with the full program"
-        } else if service.current.borrow().routing.ipv6.is_none() {
+        } else if controller.current_config.borrow().routing.ipv6.is_none() {
             "add [site.ipv6] to its configuration, which may be empty, and restart its controller"
         } else {
             // The gateway serves IPv6.
             return;
         };
         for group in members.iter().map(|listed| listed.group).collect::<BTreeSet<_>>() {
-            let has_ipv6_address = service.store.read(|r| Ipv6View(r).given().contains_key(group.address.ip()));
+            let has_ipv6_address = controller.store.read(|r| Ipv6View(r).given().contains_key(group.address.ip()));
             if has_ipv6_address {
                 let cause = format!("the gateway has no IPv6, so its members of {group} get no IPv6 clients");
                 self.add(Severity::Critical, Kind::GroupUnserved, &cause, remedy);

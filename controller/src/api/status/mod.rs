@@ -61,7 +61,7 @@ use tonic::{Code, Response};
 
 use self::clients::Clients;
 use self::findings::Findings;
-use self::gateway::GatewayStatus;
+use self::gateway::{Extent, GatewayStatus};
 use self::merging::merged;
 use super::names::GatewayNames;
 use super::services::DmuxService;
@@ -81,27 +81,29 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The background work for the status: tests of the disk and of the entrance, and the counts for the metrics. Runs
 /// until the controller stops.
-pub(super) async fn refresh(service: Arc<DmuxService>) {
-    let status = &service.status;
-    let data = &service.config.data;
+pub(super) async fn refresh(controller: Arc<DmuxService>) {
+    let status = &controller.status_memory;
+    let data = &controller.config.data;
     tokio::join!(
         status.write_tests.run(data),
         status.free_space.run(data),
         status.store_protocols(data),
-        entrance::check(&service),
-        count_findings(&service)
+        entrance::check(&controller),
+        count_findings(&controller)
     );
 }
 
-async fn count_findings(service: &DmuxService) {
+async fn count_findings(controller: &DmuxService) {
     loop {
         tokio::time::sleep(REFRESH_INTERVAL).await;
-        service.remember_protocols(&BTreeSet::new());
-        if service.config.metrics.is_some() {
-            let names = service.store.read(|r| GatewayNames::of(r));
-            let GatewayStatus { findings, ledger, .. } = service.gateway_status(&names, true).await;
-            *service.status.finding_counts.lock() = findings.counts();
-            *service.status.promise_counts.lock() = ledger.counts;
+        // Only the actor knows the protocols whose clients get no router, and `gateway_status` adds those.
+        let unrouted = BTreeSet::new();
+        controller.remember_protocols(&unrouted);
+        if controller.config.metrics.is_some() {
+            let names = controller.store.read(|r| GatewayNames::of(r));
+            let GatewayStatus { findings, ledger, .. } = controller.gateway_status(&names, Extent::WithCluster).await;
+            *controller.status_memory.finding_counts.lock() = findings.counts();
+            *controller.status_memory.promise_counts.lock() = ledger.counts;
         }
     }
 }
@@ -115,7 +117,8 @@ impl DmuxService {
                 // Without a quorum, the own copy is the best there is.
                 let _ = self.store.linearizable(CATCH_UP_WITHIN).await;
             }
-            self.gateway_status(&names, !request.local).await
+            let extent = if request.local { Extent::OwnGateway } else { Extent::WithCluster };
+            self.gateway_status(&names, extent).await
         };
         let (own, peers) = tokio::join!(own, self.ask_other_controllers(request));
         let mut report = self.own_report(&names, own, request);
@@ -159,7 +162,7 @@ impl DmuxService {
             notes.push(format!("clients ask for protocol {protocol}, for which no router has registered"));
         }
 
-        self.state.read(|model| {
+        self.known_state.read(|model| {
             let gateway_of = |node| model.gateways().find(|gateway| gateway.node == node).map(|gateway| gateway.id);
             StatusReport {
                 reported_by: self.config.gateway.name.clone(),
@@ -183,9 +186,9 @@ impl DmuxService {
     /// Remarks that are no faults: those of the gateway's agent, a slow disk, and a local API that every user may
     /// change.
     fn own_notes(&self) -> Vec<String> {
-        let mut notes = self.status.agent_additions.lock().notes.clone();
+        let mut notes = self.status_memory.agent_additions.lock().notes.clone();
         notes.extend(disk::slow_syncs(self.store.sync_times().repeated).map(|problem| problem.to_string()));
-        let file = self.current.borrow();
+        let file = self.current_config.borrow();
         if file.issuer.is_some() && file.admin_group.is_none() {
             notes.push(
                 "every user of its machine can change the network; `sudo dmux up --admin-group` there ends that".into(),
@@ -196,10 +199,11 @@ impl DmuxService {
 
     /// Updates the protocols that have had routers lately. `unrouted` are those whose clients get no router.
     fn remember_protocols(&self, unrouted: &BTreeSet<ProtocolId>) {
-        let changed =
-            self.state.read(|model| self.status.protocols.lock().update(model, unrouted, self.wall.unix_ms()));
+        let changed = self
+            .known_state
+            .read(|model| self.status_memory.protocols.lock().update(model, unrouted, self.wall.unix_ms()));
         if let Some(protocols) = changed {
-            self.status.protocols_to_store.send_replace(protocols);
+            self.status_memory.protocols_to_store.send_replace(protocols);
         }
     }
 
@@ -244,6 +248,7 @@ impl DmuxService {
     fn add_missing_report(&self, peer: &OtherNode, why: NoReport, findings: &mut Findings, report: &mut StatusReport) {
         let OtherNode { node, gateway, name } = peer;
         let snapshot = self.snapshot.borrow().clone();
+        // This gateway probes the others through its own switch, so the results count only while that answers.
         let can_probe = self.session.borrow().is_some() && snapshot.silent_since.is_none();
         let probed = gateway.and_then(|gateway| snapshot.peers.get(&gateway));
         let is_unreachable = can_probe && probed.is_some_and(|probed| !probed.reachable);

@@ -7,8 +7,7 @@
 //! `dmux up` that has the tunnels to joined machines.
 //!
 //! Members are the servers of anycast groups, and metalinks are the rates that hosts lease on the gateway's LANs
-//! (access links). The actor is the controller's central task. Each method is one independent check, and is named for
-//! its subject.
+//! (access links). The actor is the controller's central task. Each `check_…` method is independent of the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -75,7 +74,8 @@ fn rejoin_remedy(node: NodeId, joins_by_token: bool) -> String {
 
 /// The gateway's own findings. Each cause begins with the gateway's name.
 pub(super) struct OwnChecks<'a> {
-    pub service: &'a DmuxService,
+    /// The handles to all parts of this controller.
+    pub controller: &'a DmuxService,
     /// The gateway as commands name it.
     pub name: &'a str,
     pub findings: &'a mut Findings,
@@ -84,7 +84,7 @@ pub(super) struct OwnChecks<'a> {
 impl OwnChecks<'_> {
     /// Adds a finding about this gateway.
     pub fn add(&mut self, severity: Severity, kind: Kind, cause: &str, remedy: &str) {
-        let gateway = Some(self.service.config.gateway_id());
+        let gateway = Some(self.controller.config.gateway_id());
         self.findings
             .add(severity, kind, gateway, || Problem::new(format!("{}: {cause}", self.name), remedy.to_owned()));
     }
@@ -95,16 +95,16 @@ impl OwnChecks<'_> {
     }
 
     /// Reports that the actor has not answered `within` its deadline, so that the further checks are missing.
-    pub fn unanswered(&mut self, within: Duration) {
+    pub fn report_silent_actor(&mut self, within: Duration) {
         let cause = format!("its controller is overloaded, and has not listed its state within {within:?}");
         self.add(Severity::Unknown, Kind::Unchecked, &cause, "repeat the command; check the load of its machine");
     }
 
     /// Names the most specific reason why this node has no quorum. `is_left_out`: other voters have one. `refusal`: the
     /// reason why one of them refuses this node.
-    pub fn quorum(&mut self, is_left_out: bool, refusal: Option<&str>, disk: &WriteTest) {
-        let DmuxService { store, config, .. } = self.service;
-        // `replacement` reports that case.
+    pub fn check_quorum(&mut self, is_left_out: bool, refusal: Option<&str>, disk: &WriteTest) {
+        let DmuxService { store, config, .. } = self.controller;
+        // `check_replacement` reports that case.
         if store.replaced_by().is_some() {
             return;
         }
@@ -144,9 +144,9 @@ impl OwnChecks<'_> {
 
     /// Reports an old cluster that `dmux node force-new-cluster` has replaced: either this node belongs to the old one,
     /// or it belongs to the new one and a node of the old one runs again.
-    pub fn replacement(&mut self, outage: Severity) {
-        let store = &self.service.store;
-        let joins_by_token = self.service.store.read(|r| has_one_address_gateways(r));
+    pub fn check_replacement(&mut self, outage: Severity) {
+        let store = &self.controller.store;
+        let joins_by_token = self.controller.store.read(|r| has_one_address_gateways(r));
 
         if let Some(by) = store.replaced_by() {
             let cause = format!(
@@ -165,12 +165,14 @@ impl OwnChecks<'_> {
     }
 
     /// Reports a failed store or a nearly full disk. Returns whether it has.
-    pub fn disk(&mut self) -> bool {
-        if let Some(failure) = self.service.store.failure() {
+    pub fn check_disk(&mut self) -> bool {
+        if let Some(failure) = self.controller.store.failure() {
             self.warn(Kind::Disk, &failure.to_string(), "free space or repair the disk; the controller then returns");
             return true;
         }
-        let Some(problem) = disk::low_space(&self.service.config.data, self.service.status.free_space.bytes()) else {
+        let Some(problem) =
+            disk::low_space(&self.controller.config.data, self.controller.status_memory.free_space.bytes())
+        else {
             return false;
         };
         self.warn(Kind::Disk, &problem.cause, &problem.remedy);
@@ -178,11 +180,11 @@ impl OwnChecks<'_> {
     }
 
     /// Failed reloads, nodes that lag behind this leader, the clock and the certificates.
-    pub fn controller(&mut self) {
-        let DmuxService { store, clocks, expiries, wall, status, .. } = self.service;
+    pub fn check_controller(&mut self) {
+        let DmuxService { store, clocks, expiries, wall, status_memory, .. } = self.controller;
         for (what, failed, remedy) in [
-            ("configuration", &status.failed_reload, "correct the file, and `systemctl reload dmux-controller`"),
-            ("certificate", &status.failed_renewal, "correct the file; the controller then loads it"),
+            ("configuration", &status_memory.failed_reload, "correct the file, and `systemctl reload dmux-controller`"),
+            ("certificate", &status_memory.failed_renewal, "correct the file; the controller then loads it"),
         ] {
             if let Some(error) = failed.lock().clone() {
                 self.warn(
@@ -217,8 +219,8 @@ impl OwnChecks<'_> {
     }
 
     /// The announcement and its sessions. Returns whether the gateway may get clients.
-    pub fn announcement(&mut self) -> bool {
-        let DmuxService { announcement, config, wall, .. } = self.service;
+    pub fn check_announcement(&mut self) -> bool {
+        let DmuxService { announcement, config, wall, .. } = self.controller;
         let own = announcement.to_message(config.gateway_id(), wall);
         let is_withdrawn = own.state() == AnnouncementState::Withdrawn;
         if own.drained {
@@ -248,15 +250,15 @@ impl OwnChecks<'_> {
 
     /// The switch and its tables. `outage` is the severity of a gateway that forwards nothing. Returns whether the
     /// switch is down.
-    pub fn switch(&mut self, outage: Severity) -> bool {
-        let Snapshot { switch, silent_since, tables, groups, .. } = self.service.snapshot.borrow().clone();
+    pub fn check_switch(&mut self, outage: Severity) -> bool {
+        let Snapshot { switch, silent_since, tables, groups, .. } = self.controller.snapshot.borrow().clone();
         // The announcement sends test frames through the switch, and names their loss as its reason for a withdrawal.
-        let loses_frames = self.service.announcement.status.borrow().reason.starts_with(&Fault::Hangs.to_string());
+        let loses_frames = self.controller.announcement.status.borrow().reason.starts_with(&Fault::Hangs.to_string());
         let hangs = silent_since.is_some() || loses_frames;
         if hangs {
-            self.hung_switch(outage);
+            self.report_hung_switch(outage);
         } else {
-            self.unready_switch(switch.state, &switch.detail, outage);
+            self.report_unready_switch(switch.state, &switch.detail, outage);
         }
 
         if switch.refused > 0 {
@@ -272,8 +274,8 @@ impl OwnChecks<'_> {
             }
         }
         if let Some([tcp, udp]) = groups.cells {
-            self.flow_cells("TCP", tcp);
-            self.flow_cells("UDP", udp);
+            self.check_flow_cells("TCP", tcp);
+            self.check_flow_cells("UDP", udp);
         }
 
         hangs || matches!(switch.state, State::Disconnected | State::Pipeline)
@@ -281,13 +283,13 @@ impl OwnChecks<'_> {
 
     /// Reports a switch that is not connected or not programmed yet. `why` is the detail of its state, and may be
     /// empty.
-    fn unready_switch(&mut self, state: State, why: &str, outage: Severity) {
-        let at = &self.service.config.switch.p4runtime;
+    fn report_unready_switch(&mut self, state: State, why: &str, outage: Severity) {
+        let at = &self.controller.config.switch.p4runtime;
         let detail = if why.is_empty() { String::new() } else { format!(": {why}") };
         match state {
             State::Disconnected => {
                 let cause = format!("its switch at {at} is disconnected{detail}");
-                let remedy = switch_advice::for_disconnection(why, self.service.is_tofino);
+                let remedy = switch_advice::for_disconnection(why, self.controller.is_tofino);
                 self.add(outage, Kind::SwitchDown, &cause, remedy);
             }
             State::Pipeline => {
@@ -305,7 +307,7 @@ impl OwnChecks<'_> {
 
     /// Reports a nearly full flow table. Each flow to a group's member takes one of its cells, which stands for one
     /// source port of the gateway.
-    fn flow_cells(&mut self, protocol: &str, cells: CellUse) {
+    fn check_flow_cells(&mut self, protocol: &str, cells: CellUse) {
         if cells.used * 100 > cells.all * FLOW_CELLS_PERCENT {
             let cause = format!("{protocol} flows of groups use {} of {} ports", cells.used, cells.all);
             self.warn(Kind::TableFull, &cause, "give the gateway more `flow_addresses`");
@@ -313,17 +315,17 @@ impl OwnChecks<'_> {
     }
 
     /// Reports a switch that has a session, but does not answer.
-    pub fn hung_switch(&mut self, outage: Severity) {
+    pub fn report_hung_switch(&mut self, outage: Severity) {
         self.add(
             outage,
             Kind::SwitchDown,
-            &format!("its switch at {} hangs", self.service.config.switch.p4runtime),
+            &format!("its switch at {} hangs", self.controller.config.switch.p4runtime),
             RESTART_SWITCH,
         );
     }
 
     /// The recent faults that dmux's own switch reports for its ports.
-    pub fn ports(&mut self, ports: &BTreeMap<u32, PortFaults>) {
+    pub fn check_ports(&mut self, ports: &BTreeMap<u32, PortFaults>) {
         if ports.values().any(|faults| faults.has_lost_kernel_path) {
             self.warn(
                 Kind::Port,
@@ -352,24 +354,24 @@ impl OwnChecks<'_> {
     }
 
     /// Wrong checksums, which are reported only beside another finding. So call it after all other checks.
-    pub fn checksums(&mut self) {
-        let last_ago = self.service.snapshot.borrow().last_bad_checksum.map(|at| at.elapsed());
+    pub fn check_checksums(&mut self) {
+        let last_ago = self.controller.snapshot.borrow().last_bad_checksum.map(|at| at.elapsed());
         if let Some(problem) = switch_advice::for_bad_checksums(last_ago, !self.findings.is_empty()) {
             self.warn(Kind::Port, &problem.cause, &problem.remedy);
         }
     }
 
     /// A routing rule that this machine needs and lacks.
-    pub fn kernel_rules(&mut self) {
-        let missing = self.service.status.missing_rule.borrow().clone();
+    pub fn check_kernel_rules(&mut self) {
+        let missing = self.controller.status_memory.missing_rule.borrow().clone();
         if let Some(missing) = missing {
             self.warn(Kind::KernelForwards, &missing.to_string(), MissingRule::REMEDY);
         }
     }
 
     /// The members of anycast groups at this gateway that fail. `diagnosis` has the reasons for which some are refused.
-    pub fn members(&mut self, members: &[ListedMember], diagnosis: &Diagnosis) {
-        let gateway = Some(self.service.config.gateway_id());
+    pub fn check_members(&mut self, members: &[ListedMember], diagnosis: &Diagnosis) {
+        let gateway = Some(self.controller.config.gateway_id());
         for ListedMember { group, member, status, .. } in members {
             let refusal =
                 diagnosis.refused.get(&Server::Member(*group, *member)).map(|why| format!("is refused: {why}"));
@@ -392,12 +394,17 @@ impl OwnChecks<'_> {
     }
 
     /// Adds the problems that the gateway's agent reports. Returns its state, or `None` if the gateway has no agent.
-    pub fn agent(&mut self, outage: Severity) -> Option<AgentState> {
+    pub fn check_agent(&mut self, outage: Severity) -> Option<AgentState> {
         // Only the gateways that issue certificates have an agent.
-        self.service.current.borrow().issuer.as_ref()?;
+        self.controller.current_config.borrow().issuer.as_ref()?;
 
-        let last =
-            self.service.status.agent.lock().as_ref().map(|(at, report)| (at.elapsed(), report.problems.clone()));
+        let last = self
+            .controller
+            .status_memory
+            .agent_report
+            .lock()
+            .as_ref()
+            .map(|(at, report)| (at.elapsed(), report.problems.clone()));
         let Some((age, problems)) = last.filter(|(age, _)| *age < AGENT_SILENCE) else {
             let remedy = "`dmux up` there starts it; see `journalctl -u dmux-agent`";
             self.add(outage, Kind::Agent, "its agent does not report", remedy);
@@ -411,7 +418,7 @@ impl OwnChecks<'_> {
                 self.add(outage, Kind::Agent, problem, "mend that, and `systemctl restart dmux-agent`");
             }
         }
-        let Additions { findings, is_checking, .. } = self.service.status.agent_additions.lock().clone();
+        let Additions { findings, is_checking, .. } = self.controller.status_memory.agent_additions.lock().clone();
         for finding in &findings {
             let severity = if finding.is_outage { outage } else { Severity::Warning };
             self.add(severity, Kind::Agent, &finding.cause, &finding.remedy);
@@ -427,9 +434,9 @@ impl OwnChecks<'_> {
     }
 
     /// Access links that the cluster has for this gateway, but that the site's file lacks.
-    pub fn access_links(&mut self) {
-        let DmuxService { store, config, current, .. } = self.service;
-        let site = &current.borrow().clone().site;
+    pub fn check_access_links(&mut self) {
+        let DmuxService { store, config, current_config, .. } = self.controller;
+        let site = &current_config.borrow().clone().site;
         let links: Vec<_> =
             store.read(|r| r.access_links_of(config.gateway_id()).map(|link| link.key.name.clone()).collect());
         for link in links.iter().filter(|link| site.access_links.iter().all(|known| known.name != **link)) {

@@ -30,32 +30,33 @@ const LOWER_RATES: &str = "lower their rates with `dmux metalink adjust`";
 const RELOAD: &str = "then `systemctl reload dmux-controller`";
 
 /// Whether a port of this gateway has to give metalinks priority.
-pub(super) fn are_promised(service: &DmuxService) -> bool {
-    let file = service.current.borrow().clone();
-    service.store.read(|r| own_lines(&file, r)).values().any(|line| line.promised > 0)
+pub(super) fn has_promised_rates(controller: &DmuxService) -> bool {
+    let file = controller.current_config.borrow().clone();
+    controller.store.read(|r| own_lines(&file, r)).values().any(|line| line.promised > 0)
 }
 
 /// All problems of this gateway. Asks the switch and the kernel, so the caller sets a deadline.
-pub(super) async fn problems(service: &DmuxService) -> Vec<Problem> {
-    let file = service.current.borrow().clone();
-    let mut lines = service.store.read(|r| own_lines(&file, r));
+pub(super) async fn problems(controller: &DmuxService) -> Vec<Problem> {
+    let file = controller.current_config.borrow().clone();
+    let mut lines = controller.store.read(|r| own_lines(&file, r));
     lines.retain(|_, line| line.promised > 0);
     if lines.is_empty() && file.routing.max_packet_rate.is_none() {
         return Vec::new();
     }
 
     let mut problems = Vec::new();
-    if !lines.is_empty() && !service.tables.contains(&TrafficClassTable::TABLE_ID) {
+    if !lines.is_empty() && !controller.program_table_ids.contains(&TrafficClassTable::TABLE_ID) {
         let cause = "its switch's program gives metalinks no priority on the uplinks";
         problems.push(Problem::new(cause.into(), "name this release's program in `switch.pipeline`".into()));
     }
-    problems.extend(service.store.read(|r| excess_capacity(&file, r)));
-    problems.extend(service.store.read(|r| excess_leases(&file, r)));
-    problems.extend(service.store.read(|r| overbooked_uplink(&file, r)));
+    problems.extend(controller.store.read(|r| excess_capacity(&file, r)));
+    problems.extend(controller.store.read(|r| excess_leases(&file, r)));
+    problems.extend(controller.store.read(|r| overbooked_uplink(&file, r)));
 
     // A switch that does not answer has a finding of its own.
-    let Some(session) = service.session() else { return problems };
+    let Some(session) = controller.session() else { return problems };
     let Ok(shapers) = session.read_port_shaping().await else { return problems };
+    // `shapers` is `None` if the switch has no shaper of its own.
     let shaper_of = |port: u16| shapers.as_ref()?.get(&port.into());
     for (&port, &line) in &lines {
         problems.extend(overbooked(port, line, shaper_of(port)));
@@ -122,6 +123,7 @@ fn overbooked_uplink(file: &ConfigFile, model: &Model) -> Option<Problem> {
 
 /// A port that is too slow for what is promised on it.
 fn overbooked(port: u16, line: Line, shaper: Option<&PortShaping>) -> Option<Problem> {
+    // The shaper's rate is 0 if it does not shape this port. The configured rate is used then.
     let rate = shaper.map(|shaper| shaper.effective_rate).filter(|rate| *rate > 0).or(line.rate)?;
     let needed = needed_line_rate(line.promised);
     if needed <= rate {

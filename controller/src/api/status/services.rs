@@ -21,7 +21,7 @@ use crate::problem::Problem;
 const REFUSAL_SHOWN_MS: u64 = 600_000;
 
 /// Routers that are drained or suppressed.
-pub(super) fn routers(findings: &mut Findings, model: &Model, now_ms: u64) {
+pub(super) fn check_routers(findings: &mut Findings, model: &Model, now_ms: u64) {
     for (key, _) in model.suppressed(now_ms) {
         let registration = model.registration(&key).map(|known| &known.registration);
         let gateway = registration.map(|known| known.gateway);
@@ -62,7 +62,7 @@ fn drained_router(registration: &Registration, is_by_operator: bool) -> Problem 
 }
 
 /// Peers whose exports do not arrive, or were refused recently.
-pub(super) fn peers(findings: &mut Findings, model: &Model, now_ms: u64) {
+pub(super) fn check_peers(findings: &mut Findings, model: &Model, now_ms: u64) {
     for peer in model.peers() {
         if let Some(lost) = &peer.lost {
             findings.add(Severity::Warning, Kind::PeerLost, None, || lost_peer(peer, lost));
@@ -98,7 +98,7 @@ fn last_recent_refusal(peer: &PeerCluster, now_ms: u64) -> Option<&RefusalCount>
 
 /// The members of this gateway that an operator has drained. Only present members are reported, because the setting
 /// stays after its member has left.
-pub(super) fn drained_members(findings: &mut Findings, model: &Model, members: &[ListedMember]) {
+pub(super) fn check_drained_members(findings: &mut Findings, model: &Model, members: &[ListedMember]) {
     for &ListedMember { group, member, .. } in members {
         if model.member_settings(group).get(&member).is_some_and(|settings| settings.draining) {
             findings.add(Severity::Warning, Kind::Drained, None, || {
@@ -111,7 +111,7 @@ pub(super) fn drained_members(findings: &mut Findings, model: &Model, members: &
 }
 
 /// Groups in a prefix that a peer announces, too. Some of their clients then arrive at that peer, which refuses them.
-pub(super) fn groups_at_peers(findings: &mut Findings, model: &Model) {
+pub(super) fn check_groups_at_peers(findings: &mut Findings, model: &Model) {
     for Group { address, name, .. } in model.groups_from(Bound::Unbounded) {
         if let Some((peer, remedy)) = model.peer_at_group(*address) {
             findings.add(Severity::Critical, Kind::GroupUnserved, None, || {

@@ -28,7 +28,7 @@ impl Servers<'_> {
     /// Whether the machine is still a member, or one of its groups is unserved. Otherwise it may have been retired,
     /// which is no fault.
     fn is_needed(&self, machine: &Machine) -> bool {
-        let mut unserved = self.offers.groups.iter().filter(|offer| matches!(offer.state, Supply::Failing));
+        let mut unserved = self.offers.groups.iter().filter(|offer| matches!(offer.supply, Supply::Failing));
         self.members.iter().any(|listed| *listed.member.ip() == machine.address())
             || unserved.any(|offer| machine.grants.contains(&Grant::Member { group: offer.service }))
     }

@@ -12,9 +12,9 @@ use crate::switch::user_tables::SyncError;
 
 impl OwnChecks<'_> {
     /// Reports the outcome of that task's last attempt.
-    pub fn user_tables(&mut self) {
-        let outcome = self.service.user_tables.outcome().borrow().clone();
-        if let Some(cause) = self.service.store.read(|r| fault_sentence(r, outcome.faults.iter())) {
+    pub fn check_user_tables(&mut self) {
+        let outcome = self.controller.user_tables.outcome().borrow().clone();
+        if let Some(cause) = self.controller.store.read(|r| fault_sentence(r, outcome.faults.iter())) {
             let remedy = format!(
                 "`dmux get entries --gateway {}` lists them; change the program or the entries, or `dmux entry remove`",
                 self.name

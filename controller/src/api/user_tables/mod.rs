@@ -48,22 +48,22 @@ pub(crate) struct TablesService {
 /// The status of a request that is wrong. The audit log gets a general description, because there is no command to
 /// describe.
 fn refused(why: impl std::fmt::Display) -> Status {
-    audit::describe_change("an entry of a user's table");
+    audit::note_change("an entry of a user's table");
     Status::invalid_argument(format!("{why}. Nothing is changed"))
 }
 
 impl TablesService {
     /// Waits for the latest state, checks that the cluster can store entries, and looks up the gateways of a request.
     async fn prepare(&self, gateways: &[String]) -> Result<Scope, Status> {
-        let GroupsService { store, within, .. } = &*self.cluster;
-        backend::up_to_date(store, *within).await?;
+        let GroupsService { store, proposal_deadline, .. } = &*self.cluster;
+        backend::catch_up_with_cluster(store, *proposal_deadline).await?;
         backend::require_format(store, Level::V29).await?;
         store.read(|r| Scope::named(gateways, &names::GatewayNames::of(r))).map_err(refused)
     }
 
     /// Proposes commands step by step, and waits for the switches.
     async fn change(&self, steps: Vec<Vec<Command>>, concern: Concern) -> Result<Response<v1::Installation>, Status> {
-        let GroupsService { store, within, .. } = &*self.cluster;
+        let GroupsService { store, proposal_deadline, .. } = &*self.cluster;
         let total: usize = steps.iter().map(Vec::len).sum();
         let described = steps.iter().flatten().take(MAX_DESCRIBED);
         let changes: Vec<String> = store.read(|r| described.map(|command| describe(r, command)).collect());
@@ -72,7 +72,7 @@ impl TablesService {
             [only] => only.clone(),
             [first, ..] => format!("{}; {first}", counted(total, "change")),
         };
-        audit::describe_change(&summary);
+        audit::note_change(&summary);
 
         if audit::dry_run().is_some() {
             let mut status = Status::aborted(format!("the cluster would accept it\nchange: {summary}"));
@@ -82,8 +82,8 @@ impl TablesService {
 
         match steps.iter().flatten().next() {
             // A single command is proposed directly, so that its error has no count of the changes that are made.
-            Some(only) if total == 1 => propose(store, only.clone(), *within).await.map(drop)?,
-            _ => propose_all(store, steps, *within).await?,
+            Some(only) if total == 1 => propose(store, only.clone(), *proposal_deadline).await.map(drop)?,
+            _ => propose_all(store, steps, *proposal_deadline).await?,
         }
         let installation = self.await_switches(concern).await;
         Ok(Response::new(v1::Installation { changes, total: total as u64, ..installation }))

@@ -56,12 +56,12 @@ impl Changes {
 
         // Removals come first, because they make room. Groups need their prefixes, and scopes their groups.
         if prune {
-            trial.step(differences.removed_objects(&trial.model))?;
+            trial.try_step(differences.removed_objects(&trial.model))?;
         }
         trial.change_prefixes_and_protocols(&differences)?;
         trial.change_objects(&differences)?;
         trial.change_parts_of_groups(&differences)?;
-        trial.step(differences.peers(&trial.model))?;
+        trial.try_step(differences.peers(&trial.model))?;
         trial.change_entries(&differences)?;
         trial.change_drains(&differences)?;
 
@@ -87,47 +87,50 @@ struct Trial {
 
 impl Trial {
     fn change_prefixes_and_protocols(&mut self, differences: &Differences<'_, '_>) -> Result<(), SettingsError> {
-        self.step(differences.removed_ipv6_addresses(&self.model))?;
-        self.step(differences.ipv6_prefix(&self.model))?;
-        self.step(differences.protocols(&self.model)?)?;
-        self.step(differences.prefixes(&self.model))?;
+        // An IPv6 address has to lie in the IPv6 prefix, so old addresses go before that prefix changes.
+        self.try_step(differences.removed_ipv6_addresses(&self.model))?;
+        self.try_step(differences.ipv6_prefix(&self.model))?;
+        self.try_step(differences.protocols(&self.model)?)?;
+        self.try_step(differences.prefixes(&self.model))?;
         if differences.prune {
-            self.step(differences.removed_prefixes(&self.model))?;
+            self.try_step(differences.removed_prefixes(&self.model))?;
         }
         Ok(())
     }
 
-    /// Groups with their port ranges, metanets and access links.
+    /// Groups with their port ranges, the gateways' LANs (access links), and the networks that hosts on those attach to
+    /// (metanets).
     fn change_objects(&mut self, differences: &Differences<'_, '_>) -> Result<(), SettingsError> {
         for (group, (place, _)) in &differences.wanted.groups {
             self.model.check_new_group(*group).map_err(|why| place.error(Fault::other(why)))?;
         }
 
         // Ranges shrink before new groups take their ports.
-        self.step(differences.shrinking_port_ranges(&self.model))?;
-        self.step(differences.objects(&self.model))?;
-        self.step(differences.port_ranges(&self.model))
+        self.try_step(differences.shrinking_port_ranges(&self.model))?;
+        self.try_step(differences.objects(&self.model))?;
+        self.try_step(differences.port_ranges(&self.model))
     }
 
     fn change_parts_of_groups(&mut self, differences: &Differences<'_, '_>) -> Result<(), SettingsError> {
         // Filters that allow come first and removals last, so that no client that the files allow is denied meanwhile.
         for is_allowed in [true, false] {
-            self.step(differences.filters(&self.model, is_allowed))?;
+            self.try_step(differences.filters(&self.model, is_allowed))?;
         }
-        self.step(differences.removed_filters(&self.model))?;
+        self.try_step(differences.removed_filters(&self.model))?;
 
-        self.step(differences.ipv6_addresses(&self.model))?;
+        self.try_step(differences.ipv6_addresses(&self.model))?;
         let mut commands = differences.scopes(&self.model);
         commands.extend(differences.members(&self.model));
-        self.step(commands)
+        self.try_step(commands)
     }
 
+    /// The entries of the tables that users have added to the P4 program.
     fn change_entries(&mut self, differences: &Differences<'_, '_>) -> Result<(), SettingsError> {
         let entries = &differences.wanted.entries;
         let steps = entries.steps(&self.model, differences.prune);
         self.changes.concerns_entries = !entries.is_empty() || steps.iter().any(|step| !step.is_empty());
         for step in steps {
-            self.step(step)?;
+            self.try_step(step)?;
         }
         Ok(())
     }
@@ -137,7 +140,7 @@ impl Trial {
 
         // Gateways that return come before those that are drained, so that clients always have one.
         for draining in [false, true] {
-            self.step(differences.drains(&self.model, draining))?;
+            self.try_step(differences.drains(&self.model, draining))?;
         }
 
         if !were_all_drained && are_all_gateways_drained(&self.model) {
@@ -147,7 +150,7 @@ impl Trial {
     }
 
     /// Applies the commands to the copy, and records them as one step.
-    fn step(&mut self, commands: Vec<Placed<'_>>) -> Result<(), SettingsError> {
+    fn try_step(&mut self, commands: Vec<Placed<'_>>) -> Result<(), SettingsError> {
         for (place, command) in &commands {
             if self.changes.descriptions.len() < MAX_DESCRIBED {
                 self.changes.descriptions.push(describe(&self.model, command));
@@ -169,6 +172,7 @@ impl Trial {
         if self.model.level() < needed_format(command) {
             return Err(Fault::FormatTooOld);
         }
+        // The command takes the next index of the log, as it would in the cluster.
         match self.model.apply_command(self.model.applied() + 1, command).refusal() {
             Some(refusal) => Err(Fault::other(refusal)),
             None => Ok(()),

@@ -50,23 +50,24 @@ const LOGGED_CHANGES: usize = 8;
 
 /// The implementation of the `Settings` service.
 pub(crate) struct SettingsService {
-    groups: Arc<GroupsService>,
+    /// Used for its handles to the store and the other controllers, and for its check of new prefixes.
+    cluster: Arc<GroupsService>,
     tables: Arc<TablesService>,
     /// Held during a call, so that the large copy of the state exists only once.
     one_call_at_a_time: tokio::sync::Mutex<()>,
 }
 
 impl SettingsService {
-    pub fn new(groups: Arc<GroupsService>, tables: Arc<TablesService>) -> Self {
-        Self { groups, tables, one_call_at_a_time: tokio::sync::Mutex::default() }
+    pub fn new(cluster: Arc<GroupsService>, tables: Arc<TablesService>) -> Self {
+        Self { cluster, tables, one_call_at_a_time: tokio::sync::Mutex::default() }
     }
 
     /// Computes something from a copy of the state, on a thread that may block.
-    async fn with_copy<T: Send + 'static>(
+    async fn compute_on_copy<T: Send + 'static>(
         &self,
         compute: impl FnOnce(Model) -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let store = self.groups.store.clone();
+        let store = self.cluster.store.clone();
         let computed = tokio::task::spawn_blocking(move || compute(store.read(|r| r.0.clone()))).await;
         computed.map_err(|error| Status::internal(error.to_string()))
     }
@@ -76,28 +77,28 @@ impl SettingsService {
 impl Settings for SettingsService {
     async fn get_settings(&self, request: Request<GetRequest>) -> Result<Response<v1::SettingsFile>, Status> {
         if request.get_ref().up_to_date {
-            backend::up_to_date(&self.groups.store, self.groups.within).await?;
+            backend::catch_up_with_cluster(&self.cluster.store, self.cluster.proposal_deadline).await?;
         }
         let _guard = self.one_call_at_a_time.lock().await;
-        let text = self.with_copy(|model| export::text(&model)).await?;
+        let text = self.compute_on_copy(|model| export::text(&model)).await?;
         let text = text.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(v1::SettingsFile { name: String::new(), text }))
     }
 
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyReply>, Status> {
         let v1::ApplyRequest { files, prune, gateways } = request.into_inner();
-        let GroupsService { store, within, gateway, .. } = &*self.groups;
+        let GroupsService { store, proposal_deadline, gateway, .. } = &*self.cluster;
         let guard = self.one_call_at_a_time.lock().await;
-        backend::up_to_date(store, *within).await?;
+        backend::catch_up_with_cluster(store, *proposal_deadline).await?;
         // Gives a new cluster the time to reach this format version. A failure is ignored: only some settings need the
         // version, and their refusal names the line.
         let _ = backend::require_format(store, Level::V20).await;
 
-        let at = self.groups.wall.unix_ms();
-        let own = self.tables.own.clone();
+        let at = self.cluster.wall.unix_ms();
+        let own_tables = self.tables.own.clone();
         let gateway = *gateway;
-        let changes = self.with_copy(move |model| {
-            let target = Target { program: own.program(), gateway, default_gateways: &gateways };
+        let changes = self.compute_on_copy(move |model| {
+            let target = Target { program: own_tables.program(), gateway, default_gateways: &gateways };
             let wanted = Wanted::read(&files, &model, prune, target)?;
             Changes::between(model, &wanted, prune, at)
         });
@@ -105,7 +106,7 @@ impl Settings for SettingsService {
 
         // This check asks other controllers, so it cannot be a part of the trial on the copy.
         for NewPrefix { prefix, line } in &changes.new_prefixes {
-            if let Err(status) = self.groups.check_unused(*prefix).await {
+            if let Err(status) = self.cluster.check_prefix_has_no_hosts(*prefix).await {
                 let fault = Fault::other(status.message());
                 return Err(refused(SettingsError::InFile { line: line.clone(), fault }));
             }
@@ -117,10 +118,10 @@ impl Settings for SettingsService {
         for description in descriptions.iter().take(LOGGED_CHANGES) {
             summary += &format!("; {description}");
         }
-        audit::describe_change(&summary);
+        audit::note_change(&summary);
 
         if audit::dry_run().is_none() {
-            propose_all(store, steps, *within).await?;
+            propose_all(store, steps, *proposal_deadline).await?;
             // The next call need not wait for the switches.
             drop(guard);
             if concerns_entries {

@@ -21,8 +21,9 @@ const TICK_BITS: u32 = 20;
 
 /// The part of the answer that follows from the plan of gateway `own`.
 pub(super) fn explanation(model: &Model, own: GatewayId, question: Question, plan: &PlannedPath) -> v1::Explanation {
-    let Question { client, client_port, service, destination, .. } = question;
+    let Question { client, client_port, service: anycast_address, destination, .. } = question;
     let PlannedPath { local, choice, .. } = plan;
+    // `there` is the walk of the client's packet, as opposed to that of its answer.
     let walk = &plan.planned.there;
     let explained = explain::explain(model, local, destination, choice.as_ref(), walk);
     let peer = explained.chosen.as_ref().and_then(|chosen| model.peer_at(chosen.registration.gateway));
@@ -34,7 +35,7 @@ pub(super) fn explanation(model: &Model, own: GatewayId, question: Question, pla
         client_port: client_port.into(),
         protocol: destination.protocol.0.into(),
         provider: destination.provider.0,
-        service: service.to_string(),
+        service: anycast_address.to_string(),
 
         client_hash: client_hash(client).into(),
         bucket: walk.bucket().map(Into::into),

@@ -42,5 +42,10 @@ pub(super) fn judge(lan: &AccessLan, faults: &[(Endpoint, EndpointFault)]) -> Ve
 
     // A host may just have been switched off, and any station can repeat messages.
     let problem = Problem::new(cause, remedy);
-    Verdict::Failing(Some(Failure { severity: Severity::Warning, kind: FindingKind::Port, of: None, problem }))
+    Verdict::Failing(Some(Failure {
+        severity: Severity::Warning,
+        kind: FindingKind::Port,
+        other_gateway: None,
+        problem,
+    }))
 }

@@ -100,7 +100,7 @@ impl Facts<'_> {
             return Verdict::Failing(None);
         }
         if self.evidence.cpu_port != Sign::Missing {
-            return by_age(self.evidence.cpu_port, FRESH_FOR);
+            return verdict_by_age(self.evidence.cpu_port, FRESH_FOR);
         }
         failing(
             self.outage,
@@ -134,7 +134,7 @@ impl Facts<'_> {
 
     fn uplink(&self, hop: &NextHop) -> Verdict {
         if !self.is_dead(hop) {
-            return by_age(self.sign_of(hop), FRESH_FOR);
+            return verdict_by_age(self.sign_of(hop), FRESH_FOR);
         }
         if self.evidence.cpu_port == Sign::Awaited && hop.state() != NextHopState::NoLink {
             // Its answers may be lost at the CPU port, whose verdict takes longer.
@@ -175,7 +175,7 @@ impl Facts<'_> {
 
     fn path(&self, to: GatewayId) -> Verdict {
         if !self.unreachable.contains(&to) {
-            return by_age(self.evidence.paths.get(&to).copied().unwrap_or_default(), FRESH_FOR + self.slack());
+            return verdict_by_age(self.evidence.paths.get(&to).copied().unwrap_or_default(), FRESH_FOR + self.slack());
         }
         let problem = Problem::new(
             format!("its switch does not answer the probes of {}", self.name),
@@ -184,7 +184,7 @@ impl Facts<'_> {
         Verdict::Failing(Some(Failure {
             severity: Severity::Warning,
             kind: Kind::GatewayUnreachable,
-            of: Some(to),
+            other_gateway: Some(to),
             problem,
         }))
     }
@@ -193,7 +193,7 @@ impl Facts<'_> {
         let Some(&TunnelEvidence { sign, affects }) = self.evidence.tunnels.get(&tunnel) else {
             return Verdict::NotSeen(None);
         };
-        let verdict = by_age(sign, FRESH_FOR);
+        let verdict = verdict_by_age(sign, FRESH_FOR);
         if self.unreachable.contains(&tunnel.to) && matches!(verdict, Verdict::NotSeen(_)) {
             // The path to that gateway has the finding.
             return Verdict::Failing(None);
@@ -214,15 +214,15 @@ impl Facts<'_> {
 
     fn protocol(&self, offer: Offer<Destination>) -> Verdict {
         // A protocol that nobody serves has its finding from `clients.rs`. The same holds for groups below.
-        let Supply::By(routers) = offer.state else { return Verdict::Failing(None) };
+        let Supply::By(routers) = offer.supply else { return Verdict::Failing(None) };
         let fresh_for = FRESH_FOR.max(self.keepalive * FRESH_KEEPALIVES) + self.slack();
-        by_age(self.evidence.protocols.get(&routers).copied().unwrap_or_default(), fresh_for)
+        verdict_by_age(self.evidence.protocols.get(&routers).copied().unwrap_or_default(), fresh_for)
     }
 
     fn group(&self, offer: Offer<GroupAddress>) -> Verdict {
-        let Supply::By(members) = offer.state else { return Verdict::Failing(None) };
+        let Supply::By(members) = offer.supply else { return Verdict::Failing(None) };
         match self.evidence.groups.get(&members) {
-            Some(sign) => by_age(*sign, GROUP_FRESH_FOR + self.slack()),
+            Some(sign) => verdict_by_age(*sign, GROUP_FRESH_FOR + self.slack()),
             None if members != offer.service => Verdict::Unchecked("scopes that lead to the prefix of other gateways"),
             None => Verdict::NotSeen(None),
         }
@@ -250,7 +250,7 @@ impl Facts<'_> {
 
         // Nothing makes the hosts of a LAN answer, so silence is no fault.
         let signs = lan.ports.iter().filter_map(|port| self.evidence.lan_ports.get(port).copied());
-        match by_age(signs.fold(Sign::Awaited, Sign::or), FRESH_FOR) {
+        match verdict_by_age(signs.fold(Sign::Awaited, Sign::or), FRESH_FOR) {
             working @ Verdict::Working { .. } => working,
             _ => Verdict::Unchecked("the access links on which no endpoint speaks"),
         }
@@ -270,7 +270,7 @@ impl Facts<'_> {
             }
             WriteTest { error: Some(error), .. } => format!("a test write to its data directory has failed: {error}"),
             WriteTest { succeeded_ago: Some(age), .. } => {
-                return by_age(Sign::Seen { what: "a test write has been synced", age: *age }, FRESH_FOR);
+                return verdict_by_age(Sign::Seen { what: "a test write has been synced", age: *age }, FRESH_FOR);
             }
             WriteTest { .. } => return Verdict::NotSeen(None),
         };
@@ -290,7 +290,7 @@ fn announcement(state: AnnouncementState) -> Verdict {
 fn entrance(Route { from, to }: Route, passage: Passage) -> Verdict {
     match passage {
         Passage::Answered(age) => {
-            by_age(Sign::Seen { what: "the gateway's machine has got an answer as a client", age }, FRESH_FOR)
+            verdict_by_age(Sign::Seen { what: "the gateway's machine has got an answer as a client", age }, FRESH_FOR)
         }
         Passage::Awaited => Verdict::NotSeen(None),
         Passage::Inconclusive => {
@@ -312,7 +312,7 @@ fn entrance(Route { from, to }: Route, passage: Passage) -> Verdict {
 }
 
 /// The verdict about evidence that shows no fault by itself. It counts if it is no older than `fresh_for`.
-fn by_age(sign: Sign, fresh_for: Duration) -> Verdict {
+fn verdict_by_age(sign: Sign, fresh_for: Duration) -> Verdict {
     match sign {
         Sign::Seen { what, age } if age <= fresh_for => Verdict::Working { evidence: what, age: Some(age) },
         Sign::Seen { age, .. } => Verdict::NotSeen(Some(age)),
@@ -322,5 +322,5 @@ fn by_age(sign: Sign, fresh_for: Duration) -> Verdict {
 }
 
 fn failing(severity: Severity, kind: Kind, cause: String, remedy: String) -> Verdict {
-    Verdict::Failing(Some(Failure { severity, kind, of: None, problem: Problem::new(cause, remedy) }))
+    Verdict::Failing(Some(Failure { severity, kind, other_gateway: None, problem: Problem::new(cause, remedy) }))
 }

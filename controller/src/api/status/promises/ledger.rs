@@ -48,10 +48,10 @@ impl Ledger {
                 Verdict::Unchecked(what) => {
                     ledger.unchecked.insert(what);
                 }
-                Verdict::Failing(Some(Failure { severity, kind, of, problem })) => {
-                    let name = of.map_or_else(|| facts.name.to_owned(), |other| facts.names.name(other));
+                Verdict::Failing(Some(Failure { severity, kind, other_gateway, problem })) => {
+                    let name = other_gateway.map_or_else(|| facts.name.to_owned(), |other| facts.names.name(other));
                     let problem = Problem { cause: format!("{name}: {}", problem.cause), ..problem };
-                    findings.add_about(promise.service(), severity, kind, of.or(Some(gateway)), || problem);
+                    findings.add_about(promise.service(), severity, kind, other_gateway.or(Some(gateway)), || problem);
                 }
                 // These verdicts rely on another check to have made a finding.
                 Verdict::Failing(None) | Verdict::SwitchCutOff if !findings.is_empty() => {}

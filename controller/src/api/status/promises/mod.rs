@@ -284,6 +284,6 @@ struct Failure {
     severity: Severity,
     kind: FindingKind,
     /// The gateway whose name begins the cause, if that is not the own one.
-    of: Option<GatewayId>,
+    other_gateway: Option<GatewayId>,
     problem: Problem,
 }

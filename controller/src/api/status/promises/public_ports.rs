@@ -36,7 +36,7 @@ pub(super) fn name(group: GroupAddress) -> String {
 /// The verdict about one group. `reports` are the servers' last tests of all ports.
 pub(super) fn judge(offer: Offer<GroupAddress>, reports: &[PortReport]) -> Verdict {
     // A visit also needs a member, whose lack has a finding.
-    if matches!(offer.state, Supply::Failing) {
+    if matches!(offer.supply, Supply::Failing) {
         return Verdict::Failing(None);
     }
     let group = offer.service;
@@ -64,7 +64,12 @@ pub(super) fn judge(offer: Offer<GroupAddress>, reports: &[PortReport]) -> Verdi
         ),
     );
     // Only a warning, because a firewall or VPN at the server stops its tests, too.
-    Verdict::Failing(Some(Failure { severity: Severity::Warning, kind: FindingKind::Port, of: None, problem }))
+    Verdict::Failing(Some(Failure {
+        severity: Severity::Warning,
+        kind: FindingKind::Port,
+        other_gateway: None,
+        problem,
+    }))
 }
 
 #[cfg(test)]
@@ -79,7 +84,7 @@ mod tests {
 
     fn state(reports: &[PortReport]) -> PromiseState {
         let web = "198.51.100.3:80/tcp".parse().unwrap();
-        judge(Offer { service: web, state: Supply::By(web) }, reports).state()
+        judge(Offer { service: web, supply: Supply::By(web) }, reports).state()
     }
 
     #[test]

@@ -67,8 +67,8 @@ fn judged(
         probed: vec![OTHER],
         unreachable: Vec::new(),
         offers: Offers {
-            protocols: vec![Offer { service: ipv6(), state: Supply::By(ipv6()) }],
-            groups: vec![Offer { service: web(), state: Supply::By(web()) }],
+            protocols: vec![Offer { service: ipv6(), supply: Supply::By(ipv6()) }],
+            groups: vec![Offer { service: web(), supply: Supply::By(web()) }],
         },
         keepalive: Duration::from_secs(1),
         routers: 1,
