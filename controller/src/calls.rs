@@ -1,6 +1,6 @@
 //! gRPC calls between the controllers of one cluster, over the connections of their Raft store. These are authenticated
-//! and reach every controller, while the local operator API listens on loopback only. A *peer* here is such a
-//! controller.
+//! and reach every controller, while the local operator API listens on loopback only. In the names [`PeerChannel`] and
+//! [`PeerServices`], the *peer* is such a controller, not another operator's cluster.
 //!
 //! ```text
 //!   DmuxClient ─▶ PeerChannel ─Store::channel─▶ the other member ─Store::mount─▶ the services of that controller
@@ -57,13 +57,13 @@ impl PeerChannel {
         let start = Instant::now();
         let channel = self.store.channel(self.node, self.within.unwrap_or(CONNECT_TIMEOUT)).await;
         // A controller of an earlier release has no such channel.
-        let Some(mut peer) = channel.map_err(|error| Status::unavailable(error.to_string()))? else {
+        let Some(mut channel) = channel.map_err(|error| Status::unavailable(error.to_string()))? else {
             return self.call_earlier_release(request).await;
         };
 
         let response = async {
-            poll_fn(|cx| peer.poll_ready(cx)).await?;
-            peer.call(request).await
+            poll_fn(|cx| channel.poll_ready(cx)).await?;
+            channel.call(request).await
         };
         let Some(within) = self.within else { return response.await };
 
@@ -71,7 +71,7 @@ impl PeerChannel {
         let deadline = start + within;
         let late = move || too_late(self.node, within);
         let response = timeout_at(deadline, response).await.map_err(|_| late())??;
-        Ok(response.map(|body| limit(body, deadline, late)))
+        Ok(response.map(|body| end_at_deadline(body, deadline, late)))
     }
 }
 
@@ -81,7 +81,7 @@ fn too_late(node: NodeId, within: Duration) -> Status {
 }
 
 /// Ends a body with an error at the deadline.
-fn limit(body: Body, deadline: Instant, late: impl Fn() -> Status + Send + 'static) -> Body {
+fn end_at_deadline(body: Body, deadline: Instant, late: impl Fn() -> Status + Send + 'static) -> Body {
     // The state becomes `None` with the error, which ends the stream.
     let parts = stream::unfold(Some((body, late)), move |state| async move {
         let (mut body, late) = state?;
@@ -103,7 +103,7 @@ impl Service<Request<Body>> for PeerChannel {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let peer = self.clone();
-        Box::pin(async move { Ok(peer.call(request).await.unwrap_or_else(Status::into_http)) })
+        let channel = self.clone();
+        Box::pin(async move { Ok(channel.call(request).await.unwrap_or_else(Status::into_http)) })
     }
 }

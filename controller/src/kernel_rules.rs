@@ -83,17 +83,17 @@ pub(crate) async fn keep(
     let mut kept = KeptRules::default();
     loop {
         let config = config.borrow().clone();
-        let prefixes = store.read(|r| served_prefixes(r, config.gateway_id()));
+        let prefixes = store.read(|replica| served_prefixes(replica, config.gateway_id()));
         // The kernel may let requests wait while a daemon changes many routes.
         let update = tokio::task::spawn_blocking(move || (kept.update(&config, prefixes), kept));
         let Ok((outcome, updated)) = update.await else { return };
         kept = updated;
 
         match outcome {
-            Ok(now) => {
-                let before = missing.send_replace(now.clone());
-                if let (None, Some(now)) = (before, now) {
-                    tracing::warn!("gateway: {now}; {}", MissingRule::REMEDY);
+            Ok(first_missing) => {
+                let before = missing.send_replace(first_missing.clone());
+                if let (None, Some(rule)) = (before, first_missing) {
+                    tracing::warn!("gateway: {rule}; {}", MissingRule::REMEDY);
                 }
             }
             Err(error) => tracing::debug!(%error, "the kernel's interfaces or rules cannot be read"),
@@ -109,6 +109,7 @@ struct KeptRules {
 }
 
 impl KeptRules {
+    /// Adds the wanted rules, and removes those that are no longer wanted. Returns the first that the kernel refuses.
     fn update(&mut self, config: &ConfigFile, served: BTreeSet<Ipv4Prefix>) -> io::Result<Option<MissingRule>> {
         let socket = Netlink::for_routing()?;
         let mut interfaces = shared_interfaces(&socket, config)?;

@@ -54,7 +54,7 @@ impl KnownState {
     }
 
     /// Locks the overlay for a change. Reading the state meanwhile would deadlock.
-    pub fn overlay(&self) -> RwLockWriteGuard<'_, Option<Overlay>> {
+    pub fn lock_overlay(&self) -> RwLockWriteGuard<'_, Option<Overlay>> {
         self.overlay.write()
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!   API ─▶ request ─▶ requested ─┬─▶ actor
-//!                         ▲      ├─▶ store: the file, which may lag for as long as the disk hangs
+//!                         ▲      ├─▶ keep_file: the file, which may lag for as long as the disk hangs
 //!                         │      └─▶ record ─▶ the cluster
 //!                         └────────────┘ when the replica has it
 //! ```
@@ -36,7 +36,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The last attempt to make the file agree with the request.
 #[derive(Debug, Clone, Copy)]
-enum Write {
+enum FileUpdate {
     Running,
     /// The file has this request; `None` means that there is no file.
     Done(Option<bool>),
@@ -50,7 +50,7 @@ pub(crate) struct LocalDrain {
     file: PathBuf,
     /// Whether the gateway is drained, if that overrides the replicated state.
     requested: watch::Sender<Option<bool>>,
-    write: watch::Sender<Write>,
+    write: watch::Sender<FileUpdate>,
 }
 
 impl LocalDrain {
@@ -61,7 +61,7 @@ impl LocalDrain {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             read => Some(is_drained(&file, &read.unwrap_or_default())),
         };
-        Self { file, requested: watch::Sender::new(requested), write: watch::Sender::new(Write::Running) }
+        Self { file, requested: watch::Sender::new(requested), write: watch::Sender::new(FileUpdate::Running) }
     }
 
     /// Receiver of [`Self::requested`].
@@ -83,9 +83,9 @@ impl LocalDrain {
             let write = *writes.borrow_and_update();
             match write {
                 // The cluster may have recorded it before the file was written.
-                Write::Done(stored) if stored == Some(draining) || stored == self.requested() => return true,
-                Write::Failed(wanted) if wanted == Some(draining) => return false,
-                Write::Running | Write::Done(_) | Write::Failed(_) => {}
+                FileUpdate::Done(stored) if stored == Some(draining) || stored == self.requested() => return true,
+                FileUpdate::Failed(wanted) if wanted == Some(draining) => return false,
+                FileUpdate::Running | FileUpdate::Done(_) | FileUpdate::Failed(_) => {}
             }
         }
         false
@@ -93,17 +93,17 @@ impl LocalDrain {
 
     /// Stores and proposes each request. Never ends.
     pub async fn run(self, store: Store<Replicated>, gateway: GatewayId, wall: WallClock, within: Duration) {
-        tokio::join!(self.store(), self.record(store, gateway, wall, within));
+        tokio::join!(self.keep_file(), self.record(store, gateway, wall, within));
     }
 
     /// Makes the file agree with the latest request. That also repairs a damaged one.
-    async fn store(&self) {
+    async fn keep_file(&self) {
         let mut requests = self.subscribe();
         let mut has_failed = false;
         loop {
             let wanted = *requests.borrow_and_update();
             let file = self.file.clone();
-            self.write.send_replace(Write::Running);
+            self.write.send_replace(FileUpdate::Running);
             let result = disk::on_own_thread(move || write_file(&file, wanted)).await;
 
             if !has_failed && let Err(error) = &result {
@@ -112,10 +112,10 @@ impl LocalDrain {
             has_failed = result.is_err();
             // `changed` never fails, because `self` has the sender.
             if has_failed {
-                self.write.send_replace(Write::Failed(wanted));
+                self.write.send_replace(FileUpdate::Failed(wanted));
                 let _ = timeout(RETRY_PAUSE, requests.changed()).await;
             } else {
-                self.write.send_replace(Write::Done(wanted));
+                self.write.send_replace(FileUpdate::Done(wanted));
                 let _ = requests.changed().await;
             }
         }
@@ -190,7 +190,7 @@ mod tests {
     /// Makes a request while the file is kept. Returns whether it is stored.
     async fn request(drain: &LocalDrain, draining: bool) -> bool {
         tokio::select! {
-            () = drain.store() => unreachable!(),
+            () = drain.keep_file() => unreachable!(),
             is_stored = drain.request(draining, Instant::now() + PATIENCE) => is_stored,
         }
     }

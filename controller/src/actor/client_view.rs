@@ -70,7 +70,9 @@ pub(super) fn group_faults(
         let Some(group) = model.group(address) else { continue };
         let mut live_gateways = Vec::new();
         for (&gateway, count) in local.elsewhere.get(&address).into_iter().flatten() {
-            if count.silent() == 0 && !is_lost(gateway) {
+            // A gateway counts its silent members only if it has no others.
+            let has_live_members = count.silent() == 0;
+            if has_live_members && !is_lost(gateway) {
                 live_gateways.push(gateway);
             }
         }

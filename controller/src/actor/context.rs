@@ -48,7 +48,7 @@ pub(crate) struct Context {
     pub store: Store<Replicated>,
     /// The replica, plus the routers that this gateway has accepted without a quorum (*provisional* registrations). The
     /// plan is made from this, while `store` shows only what the cluster has committed.
-    pub state: KnownState,
+    pub known_state: KnownState,
     /// An operator's request that the cluster has not recorded yet: `Some(true)` to drain this gateway, `Some(false)`
     /// to end its drain.
     pub local_drain: watch::Receiver<Option<bool>>,
@@ -63,9 +63,9 @@ pub(crate) struct Context {
     /// The same for the routers that [`RouterChecking`](super::routers::checks::RouterChecking) checks.
     pub checked_routers_dirty: bool,
     /// Table sizes of the switch's program; empty if unknown.
-    pub sizes: io::Sizes,
+    pub table_sizes: io::Sizes,
     /// Whether the switch's program remembers the server of each connection to an anycast group.
-    pub has_flows: bool,
+    pub switch_keeps_flows: bool,
     /// Whether the program punts the answers to checks over IPv6.
     pub checks_over_ipv6: bool,
     /// Bytes that a metalink's meter counts for each packet from a router, in addition to its frame on the LAN.
@@ -76,8 +76,8 @@ pub(crate) struct Context {
     pub switch_clock: Option<SwitchClock>,
     /// Frames wait or get lost in the switch, so missing answers say nothing about others.
     pub is_switch_overloaded: bool,
-    /// Sink of packet-outs.
-    pub frames: Arc<dyn PacketOutSink>,
+    /// Takes packet-outs, and says whether the switch is connected and answers.
+    pub switch: Arc<dyn PacketOutSink>,
     /// Packet-outs since the start.
     pub packet_outs: u64,
     /// For outcomes of tasks that subsystems spawn.
@@ -99,10 +99,10 @@ impl Context {
 
     /// Whether the switch is busy with a long audit, but answers the session's keepalives. Late packet-ins prove
     /// nothing then.
-    pub fn is_switch_busy(&self) -> bool {
+    pub fn is_switch_in_long_audit(&self) -> bool {
         self.reconciler.is_reading()
             && self.planner.plan().table_entries().len() >= LONG_AUDIT_ENTRIES
-            && self.frames.silent_since().is_none()
+            && self.switch.silent_since().is_none()
     }
 
     /// Whether an operator drains a gateway. For this gateway, a request that the cluster has not recorded yet comes
@@ -116,15 +116,16 @@ impl Context {
         model.is_gateway_drained(gateway)
     }
 
-    /// The gateways and routers that destinations use may have changed.
-    pub fn selection_changed(&mut self) {
+    /// Notes that the gateways and routers in use may have changed, so that probes and checks choose their targets
+    /// again.
+    pub fn mark_selection_changed(&mut self) {
         self.watch_selection_dirty = true;
         self.checked_routers_dirty = true;
     }
 
     /// Changes the plan, and passes the changed entries to the reconciler.
     pub fn replan(&mut self, change: impl FnOnce(&mut Planner, &Model) -> Delta) {
-        let delta = self.state.read(|model| change(&mut self.planner, model));
+        let delta = self.known_state.read(|model| change(&mut self.planner, model));
         self.reconciler.on_plan_change(&delta);
     }
 
@@ -151,7 +152,7 @@ impl Context {
 
     /// Sends a check to a router.
     pub fn send_check(&mut self, key: RegistrationKey, nonce: u64) {
-        if let Some(check) = self.check(key, nonce) {
+        if let Some(check) = self.check_frame(key, nonce) {
             self.send(&check);
         }
     }
@@ -159,8 +160,9 @@ impl Context {
     /// Sends a check to this gateway itself, which the switch punts like a received one. Its return proves that the
     /// switch and this controller pass frames, so that the silence of others can be held against them.
     pub fn send_self_test(&mut self, nonce: u32) {
+        // The check is for no protocol, and the gateway stands in for the router.
         let router = SocketAddrV4::new(self.config.gateway.address, DMUX_PORT);
-        if let Some(check) = self.check(RegistrationKey { protocol: ProtocolId(0), router }, nonce.into()) {
+        if let Some(check) = self.check_frame(RegistrationKey { protocol: ProtocolId(0), router }, nonce.into()) {
             self.send_as_received(check);
         }
     }
@@ -171,16 +173,16 @@ impl Context {
     }
 
     /// The frame of a check; `None` if it cannot be encoded.
-    fn check(&self, key: RegistrationKey, nonce: u64) -> Option<Outgoing> {
+    fn check_frame(&self, key: RegistrationKey, nonce: u64) -> Option<Outgoing> {
         let message = control::encode(nonce, Kind::Check(Check { protocol: key.protocol.0.into() })).ok()?;
         packets::control(SocketAddrV4::new(self.config.gateway.address, DMUX_PORT), key.router, &message).ok()
     }
 
     fn send_packet_out(&mut self, packet: PacketOut) {
-        if !self.frames.is_connected() {
+        if !self.switch.is_connected() {
             return;
         }
-        match self.frames.send(packet) {
+        match self.switch.send(packet) {
             Ok(()) => self.packet_outs = self.packet_outs.saturating_add(1),
             Err(error) => tracing::debug!(%error, "a frame for the switch was dropped"),
         }

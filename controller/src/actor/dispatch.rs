@@ -5,7 +5,6 @@
 //! inputs.
 //!
 //! The subsystems are the fields of [`Actor`], and `inbox` describes each input. `cx` is the state that they share.
-//! `self.peers` is the exchange with the other controllers of this cluster.
 
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use dmux_wire::GatewayId;
 
 use super::access::provisioning::Caller;
 use super::client_view::ClientView;
-use super::inbox::{Input, PeerMessage, answer};
+use super::inbox::{ControllerMessage, Input, answer};
 use super::inspection::ActorView;
 use super::routers::checks;
 use crate::internal::explain::all_not_programmed;
@@ -59,15 +58,16 @@ impl Actor {
                     self.attachment.on_renewal(cx, now, token, outcome);
                 }
             }
-            Input::AwaitMetalink(metalink, applied, reply) => {
+            Input::AwaitMetalink(metalink, claim_index, reply) => {
                 let caller = Caller::Operator(reply);
-                self.attachment.provisioning.await_metalink(now.mono, metalink, applied, caller);
+                self.attachment.provisioning.await_metalink(now.mono, metalink, claim_index, caller);
             }
             Input::Operator(owner, message) => self.attachment.on_metanet_owner(cx, now, owner, message),
             Input::MetalinksCounted(counted) => self.lending.on_counted(cx, &mut self.attachment, now, counted),
 
             // Anycast groups.
             Input::Membership(request) => {
+                // The leases of members run on a clock that stands still while this gateway can receive nothing.
                 let listening = self.registration.registrar.listening_clock(now.mono);
                 self.groups.on(cx, listening, request);
             }
@@ -119,23 +119,28 @@ impl Actor {
 
     /// Handles a message of another gateway's controller. One kind of request asks which routers of this gateway have
     /// not been heard since an outage. All other messages are about the members (backend servers) of anycast groups.
-    fn on_controller(&mut self, now: Duration, message: PeerMessage) {
+    fn on_controller(&mut self, now: Duration, message: ControllerMessage) {
         match message {
-            PeerMessage::Request { question, reply, .. } if let Some(in_doubt) = decode_unheard_request(&question) => {
+            ControllerMessage::Request { question, reply, .. }
+                if let Some(in_doubt) = decode_unheard_request(&question) =>
+            {
                 checks::answer_unheard(&self.cx, &self.registration.registrar, now, in_doubt, reply);
             }
-            message => self.peers.on(&self.cx, now, message, |query| self.groups.sample(query)),
+            message => self.count_exchange.on(&self.cx, now, message, |query| self.groups.sample(query)),
         }
     }
 
     /// How this gateway's clients fare, for `dmux status`.
     fn client_view(&self, now: Duration) -> ClientView {
         let fails_at = |group, gateway| self.do_checks_fail(group, gateway);
-        let is_delivered_to = |gateway| self.peers.through_gateways.tunnels.delivers_to(now, gateway);
+        let is_delivered_to = |gateway| self.count_exchange.through_gateways.tunnels.delivers_to(now, gateway);
         let planner = &self.cx.planner;
         ClientView {
             local: planner.local().clone(),
-            groups: self.cx.state.read(|model| client_view::group_faults(planner, model, fails_at, is_delivered_to)),
+            groups: self
+                .cx
+                .known_state
+                .read(|model| client_view::group_faults(planner, model, fails_at, is_delivered_to)),
             unrouted: self.punts.unrouted(now),
             diagnosis: self.registration.registrar.diagnosis(),
         }
@@ -146,7 +151,7 @@ impl Actor {
         if gateway == self.cx.gateway() {
             self.groups.has_failing(group)
         } else {
-            self.peers.through_gateways.checks.failed().contains(&(group, gateway))
+            self.count_exchange.through_gateways.checks.failed().contains(&(group, gateway))
         }
     }
 }

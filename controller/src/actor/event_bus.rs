@@ -127,7 +127,8 @@ pub(crate) struct ChangeFeed {
     store: Store<Replicated>,
     bus: EventBus,
     drained: DrainedGateways,
-    peers: PeerStates,
+    /// The states of other operators' clusters.
+    peer_clusters: PeerStates,
     subscriptions: mpsc::Receiver<oneshot::Sender<Result<Events, Status>>>,
 }
 
@@ -149,8 +150,13 @@ impl ChangeFeed {
     /// Returns the task, and the handle by which the operator API subscribes.
     pub(crate) fn new(store: Store<Replicated>, bus: EventBus) -> (Self, SubscribeHandle) {
         let (requests, subscriptions) = mpsc::channel(MAX_PENDING_SUBSCRIPTIONS);
-        let feed =
-            Self { store, bus, drained: DrainedGateways::default(), peers: PeerStates::default(), subscriptions };
+        let feed = Self {
+            store,
+            bus,
+            drained: DrainedGateways::default(),
+            peer_clusters: PeerStates::default(),
+            subscriptions,
+        };
         (feed, SubscribeHandle(requests))
     }
 
@@ -160,12 +166,12 @@ impl ChangeFeed {
         // The follower exists only while there are subscribers, because its copy of the state costs memory and time.
         let mut follower: Option<Follower> = None;
         // The task `follow_nodes` also runs only while there are subscribers. Dropping the set ends it.
-        let mut nodes = JoinSet::new();
+        let mut node_task = JoinSet::new();
         loop {
             if follower.is_none() {
-                nodes = JoinSet::new();
-            } else if nodes.is_empty() {
-                nodes.spawn(follow_nodes(self.store.clone(), self.bus.clone()));
+                node_task = JoinSet::new();
+            } else if node_task.is_empty() {
+                node_task.spawn(follow_nodes(self.store.clone(), self.bus.clone()));
             }
 
             tokio::select! {
@@ -204,7 +210,7 @@ impl ChangeFeed {
             self.bus.publish(self.store.read(|replica| follower.follow(replica)));
         }
         self.bus.publish_messages(self.store.read(|replica| self.drained.follow(replica)));
-        self.bus.publish_messages(self.store.read(|replica| self.peers.follow(replica)));
+        self.bus.publish_messages(self.store.read(|replica| self.peer_clusters.follow(replica)));
     }
 }
 
@@ -212,8 +218,8 @@ impl ChangeFeed {
 async fn follow_nodes(store: Store<Replicated>, bus: EventBus) {
     let mut changes = NodeChanges::new(store.status().leader);
     loop {
-        let nodes = store.status().voters.len() + store.status().learners.len();
-        tokio::time::sleep(NODE_POLL_INTERVAL + INTERVAL_PER_NODE * nodes as u32).await;
+        let node_count = store.status().voters.len() + store.status().learners.len();
+        tokio::time::sleep(NODE_POLL_INTERVAL + INTERVAL_PER_NODE * node_count as u32).await;
         if !bus.has_subscribers() {
             changes = NodeChanges::new(store.status().leader);
             continue;

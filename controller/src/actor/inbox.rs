@@ -99,7 +99,7 @@ pub(crate) enum Input {
 
     // The cluster.
     /// A message from another gateway's controller.
-    FromController(PeerMessage),
+    FromController(ControllerMessage),
     /// Whether the cluster has accepted the round-trip times to these gateways.
     LatenciesReported { gateways: Vec<GatewayId>, is_accepted: bool },
     /// Whether the cluster has accepted this gateway's network coordinate.
@@ -141,9 +141,9 @@ pub(super) fn answer<T>(reply: oneshot::Sender<T>, value: T) {
 
 /// Messages from the controllers of other gateways.
 #[derive(Debug)]
-pub(crate) enum PeerMessage {
+pub(crate) enum ControllerMessage {
     /// An encoded request of that node.
-    Request { from: NodeId, question: Bytes, reply: PeerReply },
+    Request { from: NodeId, question: Bytes, reply: ControllerReply },
     /// The answer to a report of this gateway's members: by how much later counts may be off, or an error.
     ReportAnswer(GatewayId, Result<Bytes, String>),
     /// The answer to a long poll: changed members, no change, or an error.
@@ -151,7 +151,7 @@ pub(crate) enum PeerMessage {
 }
 
 /// The channel for the answer to another controller: the encoded message, or the text of an error.
-pub(crate) type PeerReply = oneshot::Sender<Result<Bytes, String>>;
+pub(crate) type ControllerReply = oneshot::Sender<Result<Bytes, String>>;
 
 /// State of the actor that the operator API shows.
 #[derive(Debug, Clone)]
@@ -173,6 +173,7 @@ pub(crate) struct Snapshot {
     /// Those of them with a wrong checksum.
     pub bad_checksums: u64,
     pub last_bad_checksum: Option<tokio::time::Instant>,
+    /// Packet-outs since the start.
     pub packet_outs: u64,
     /// Number of attached endpoints.
     pub attached: usize,
@@ -180,7 +181,7 @@ pub(crate) struct Snapshot {
     pub endpoints: Arc<Vec<v1::EndpointCount>>,
     /// Rate violations by port.
     pub violations: Arc<BTreeMap<u16, u64>>,
-    /// Number of metalinks and control MLIs that caused them.
+    /// Number of metalinks and control MLIs (the channels for endpoints' requests) that caused them.
     pub violators: usize,
     /// Number of metalink claims, and changes of claims, that were rolled back.
     pub given_back: u64,

@@ -47,8 +47,8 @@ use self::access::mac_learning::MacLearning;
 use self::clock::earliest;
 use self::cluster::probing::GatewayProbing;
 use self::context::Context;
+use self::groups::count_exchange::CountExchange;
 use self::groups::members::AnycastGroups;
-use self::groups::peer_exchange::PeerExchange;
 use self::inbox::{Input, Snapshot};
 use self::observations::Observations;
 use self::routers::checks::RouterChecking;
@@ -94,6 +94,7 @@ pub(crate) struct Actor {
     cx: Context,
     /// Unit of the switch's clock.
     clock_unit: ClockUnit,
+    /// Protocol routers: the daemons to which the switch tunnels the packets of clients.
     registration: RouterRegistration,
     probing: GatewayProbing,
     arp_takeover: ArpTakeover,
@@ -103,11 +104,14 @@ pub(crate) struct Actor {
     mac_learning: MacLearning,
     next_hops: NextHops,
     announcement: PrefixAnnouncement,
+    /// Endpoints (hosts on an access LAN) and their metalinks (links with a guaranteed rate).
     attachment: EndpointAttachment,
+    /// The members (backend servers) of load-balanced groups at this gateway.
     groups: AnycastGroups,
-    /// The exchange about the members of groups with the other gateways of this cluster.
-    peers: PeerExchange,
+    /// Tells the other gateways of this cluster how many members each anycast group has here, and learns theirs.
+    count_exchange: CountExchange,
     lending: MetalinkLending,
+    /// Answers the frames that the switch cannot answer itself, such as ARP requests.
     punts: PuntReplies,
     reconciliation: Reconciliation,
     reload: SiteReload,
@@ -126,7 +130,7 @@ impl Actor {
     pub(crate) fn outputs(&self) -> ActorOutputs {
         ActorOutputs {
             snapshot: self.status.subscribe(),
-            known_state: self.cx.state.clone(),
+            known_state: self.cx.known_state.clone(),
             prefixes: self.announcement.announcement(),
             ipv6_prefix: self.announcement.ipv6.subscribe(),
             announcement_status: self.announcement.status(),
@@ -138,7 +142,7 @@ impl Actor {
     pub(crate) async fn run(mut self, mut inputs: mpsc::Receiver<Input>) {
         let mut changed = self.cx.store.changed();
         let mut local_drain = self.cx.local_drain.clone();
-        self.peers.register_handler(&self.cx);
+        self.count_exchange.register_handler(&self.cx);
         self.replicated_changed();
 
         loop {
@@ -154,8 +158,8 @@ impl Actor {
                         self.on(input);
                     }
                 }
-                alive = changed.changed() => {
-                    if alive.is_err() {
+                store_alive = changed.changed() => {
+                    if store_alive.is_err() {
                         return;
                     }
                     changed.mark_unchanged();
@@ -186,6 +190,7 @@ impl Actor {
             attachment: &mut self.attachment,
         };
         let reload_due = self.reload.tick(&mut self.cx, site_users, now.mono);
+        // The prefixes attract clients, so they wait until a restart has restored the members of groups.
         let has_groups_ready = self.groups.kept_flows.is_ready();
         let announcement_due = self.announcement.tick(&mut self.cx, &self.next_hops, has_groups_ready, now.mono);
 
@@ -211,8 +216,18 @@ impl Actor {
 
     /// Runs the state machines that act for the gateway. Returns their earliest deadline.
     fn tick_gateway(&mut self, now: Now) -> Option<Duration> {
-        let Self { cx, registration, probing, observations, router_checks, attachment, groups, peers, lending, .. } =
-            self;
+        let Self {
+            cx,
+            registration,
+            probing,
+            observations,
+            router_checks,
+            attachment,
+            groups,
+            count_exchange,
+            lending,
+            ..
+        } = self;
         let mut deadline = Deadline(None);
 
         // Find out who is alive, and plan what has changed.
@@ -221,15 +236,22 @@ impl Actor {
         registration.report_rtts(cx, now.mono);
         deadline.add(self.next_hops.tick(cx, observations, now.mono));
         deadline.add(router_checks.tick(cx, &registration.registrar, now.mono));
-        deadline.add(observations.tick(cx, &mut registration.registrar, probing, router_checks, peers, now.mono));
+        deadline.add(observations.tick(
+            cx,
+            &mut registration.registrar,
+            probing,
+            router_checks,
+            count_exchange,
+            now.mono,
+        ));
         deadline.add(probing.select_watched(cx, now.mono));
         deadline.add(self.arp_takeover.tick(cx, now.mono));
 
         // Serve the access LANs and the anycast groups.
         self.mac_learning.tick(cx);
         deadline.add(attachment.tick(cx, now));
-        deadline.add(groups.tick(cx, &registration.registrar, peers, now.mono));
-        deadline.add(peers.tick(cx, now.mono));
+        deadline.add(groups.tick(cx, &registration.registrar, count_exchange, now.mono));
+        deadline.add(count_exchange.tick(cx, now.mono));
         deadline.add(lending.tick(cx, attachment, now));
         deadline.add(attachment.provision(cx, now, |cx, attachment| lending.revoke_refused(cx, attachment, now)));
 
@@ -278,11 +300,11 @@ impl Actor {
         let choices_before = cx.choices_for_events();
         cx.replan(|planner, model| planner.update(model));
         cx.publish_choices(choices_before);
-        cx.selection_changed();
+        cx.mark_selection_changed();
 
         let now = cx.clock.now();
-        self.probing.select_peers(cx, now.mono);
-        self.peers.sync(cx, now.mono);
+        self.probing.select_probed(cx, now.mono);
+        self.count_exchange.sync(cx, now.mono);
         self.attachment.replicated_changed(cx, now);
     }
 }

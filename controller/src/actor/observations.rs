@@ -27,7 +27,7 @@ use dmux_wire::GatewayId;
 use super::clock::earliest;
 use super::cluster::probing::GatewayProbing;
 use super::context::Context;
-use super::groups::peer_exchange::PeerExchange;
+use super::groups::count_exchange::CountExchange;
 use super::routers::checks::RouterChecking;
 use crate::agent_hop::agent_port;
 use crate::arp_icmp::PathMtus;
@@ -61,7 +61,7 @@ impl Observations {
         registrar: &mut Registrar,
         probing: &GatewayProbing,
         checks: &RouterChecking,
-        peers: &mut PeerExchange,
+        count_exchange: &mut CountExchange,
         now: Duration,
     ) -> Option<Duration> {
         // The observations are made in a copy, which is then compared with those that the plan has.
@@ -72,7 +72,7 @@ impl Observations {
 
         let unix_ms = cx.clock.unix_ms();
         let mut router_due = None;
-        let replanned = cx.state.read(|model| {
+        let replanned = cx.known_state.read(|model| {
             router_due = self.observe_routers(&mut local, model, now, unix_ms);
             local.dead = dead_routers(model, registrar, checks, local.gateway, unix_ms);
             if local == *cx.planner.local() {
@@ -86,8 +86,8 @@ impl Observations {
 
         if let Some((delta, choices_before)) = replanned {
             cx.reconciler.on_plan_change(&delta);
-            cx.selection_changed();
-            peers.sync(cx, now);
+            cx.mark_selection_changed();
+            count_exchange.sync(cx, now);
             cx.publish_choices(choices_before);
         }
         earliest([router_due, mtu_due])
@@ -128,8 +128,8 @@ impl Observations {
         self.prober_version = probing.prober.version();
 
         let view = probing.prober.view();
-        local.rtts = view.iter().filter_map(|(&id, peer)| Some((id, peer.distance?))).collect();
-        let unreachable: BTreeSet<_> = view.iter().filter(|(_, peer)| !peer.reachable).map(|(&id, _)| id).collect();
+        local.rtts = view.iter().filter_map(|(&id, probed)| Some((id, probed.distance?))).collect();
+        let unreachable: BTreeSet<_> = view.iter().filter(|(_, probed)| !probed.reachable).map(|(&id, _)| id).collect();
         for gateway in unreachable.symmetric_difference(&local.unreachable) {
             tracing::info!(%gateway, answers = !unreachable.contains(gateway), "gateway");
         }
@@ -137,7 +137,8 @@ impl Observations {
         // If no other gateway of this cluster answers, the fault is probably here, and not at the silent routers.
         let of_cluster: Vec<_> =
             cx.store.read(|replica| view.keys().filter(|id| replica.foreign_gateway(**id).is_none()).collect());
-        registrar.set_cut_off(!of_cluster.is_empty() && of_cluster.iter().all(|id| unreachable.contains(id)));
+        let is_cut_off = !of_cluster.is_empty() && of_cluster.iter().all(|id| unreachable.contains(id));
+        registrar.set_cut_off(is_cut_off);
         registrar.set_unreachable(unreachable.clone());
         registrar.set_distances(local.rtts.clone());
         local.unreachable = unreachable;
@@ -159,9 +160,9 @@ impl Observations {
 
         let learning_phase = Duration::from_millis(model.config().draining.learn_ms.into());
         let draining = model.draining().map(|drains| drains.registration.key);
-        let (learned, next_learned) = self.draining.update(now, learning_phase, draining);
-        local.learned = learned;
-        earliest([reuse, next_learned])
+        let (past_learning_phase, next_phase_end) = self.draining.update(now, learning_phase, draining);
+        local.learned = past_learning_phase;
+        earliest([reuse, next_phase_end])
     }
 }
 
@@ -190,9 +191,11 @@ fn dead_routers(
     // This gateway's routers whose keepalives have stopped. One that answers checks has moved to another gateway, and
     // the cluster could not record that.
     for router in registrar.silent().iter().filter_map(registration) {
-        let has_moved = checks.rounds.answering().contains(&router.key) && router.not_after > unix_ms / 1000;
+        let has_valid_certificate = router.not_after > unix_ms / 1000;
+        let has_moved = checks.rounds.answering().contains(&router.key) && has_valid_certificate;
         if !has_moved {
-            dead.insert(router.key, if registrar.is_suspect(&router.key) { NOT_EXPIRED } else { router.sequence });
+            let may_only_be_slow = registrar.is_suspect(&router.key);
+            dead.insert(router.key, if may_only_be_slow { NOT_EXPIRED } else { router.sequence });
         }
     }
 

@@ -23,8 +23,8 @@ use super::clock::{Clock, WallClock};
 use super::cluster::probing::GatewayProbing;
 use super::context::Context;
 use super::event_bus::EventBus;
+use super::groups::count_exchange::CountExchange;
 use super::groups::members::AnycastGroups;
-use super::groups::peer_exchange::PeerExchange;
 use super::inbox::Input;
 use super::observations::Observations;
 use super::routers::checks::RouterChecking;
@@ -147,6 +147,7 @@ impl Actor {
         let lan_gateways: Vec<_> = routing.arp_gateways.iter().copied().map(GatewayId).collect();
         let clock = Clock::start(channels.wall);
         let trust = store.read(|replica| Trust::new(gateway, authorities, replica));
+        // Routers and endpoints are admitted by the same CAs and cookies.
         let admission = AttachmentsConfig { gateway, authorities: trust.authorities(), secret };
 
         // Several subsystems draw random numbers. Simulated clusters are reproduced from seeds, so their order matters.
@@ -168,7 +169,7 @@ impl Actor {
             ),
             attachment: EndpointAttachment::new(admission, &config.site, channels.renewals),
             groups: AnycastGroups::default(),
-            peers: PeerExchange::new(gateway, clock.mono(), random_u64(), channels.peer_services),
+            count_exchange: CountExchange::new(gateway, clock.mono(), random_u64(), channels.peer_services),
             lending: MetalinkLending::new(gateway, session),
             punts: PuntReplies::new(channels.probes),
             reconciliation: Reconciliation::new(channels.actions),
@@ -177,7 +178,7 @@ impl Actor {
             witness: Witness::default(),
             cx: Context {
                 config,
-                state: KnownState::new(store.clone()),
+                known_state: KnownState::new(store.clone()),
                 store,
                 local_drain: channels.local_drain,
                 clock,
@@ -185,14 +186,14 @@ impl Actor {
                 reconciler,
                 watch_selection_dirty: true,
                 checked_routers_dirty: true,
-                sizes: program.sizes,
-                has_flows: program.has_flows,
+                table_sizes: program.sizes,
+                switch_keeps_flows: program.has_flows,
                 checks_over_ipv6: program.checks_over_ipv6,
                 meter_overhead: program.meter_overhead,
                 tunnel_check_responders: BTreeSet::new(),
                 switch_clock: None,
                 is_switch_overloaded: false,
-                frames: channels.frames,
+                switch: channels.frames,
                 packet_outs: 0,
                 inputs: channels.inputs,
                 events: channels.events,
@@ -208,9 +209,11 @@ fn new_planner(
     program: &ProgramFeatures,
     store: &Store<Replicated>,
 ) -> Planner {
+    let can_tunnel_to_gateways = !program.lacks_table(ProxySourceTable::TABLE_ID);
+    let can_redirect_to_groups = !program.lacks_table(GroupScopeTable::TABLE_ID);
     let local = LocalState {
-        proxies: !program.lacks_table(ProxySourceTable::TABLE_ID),
-        scopes: !program.lacks_table(GroupScopeTable::TABLE_ID),
+        proxies: can_tunnel_to_gateways,
+        scopes: can_redirect_to_groups,
         choices: program.has_group_policies,
         flow_addresses: config.gateway.flow_addresses,
         ..LocalState::new(config.gateway_id())
@@ -226,6 +229,7 @@ fn new_planner(
     if let Some(classes) = site::reload::traffic_classes(&program.sizes, routing) {
         store.read(|replica| planner.set_traffic_classes(replica, classes));
     }
+    // With this table, a packet of an unknown connection is passed on to a gateway that may know it.
     if program.has_table(SecondChanceTable::TABLE_ID) {
         planner.enable_second_chance();
     }

@@ -43,10 +43,10 @@ pub(super) struct StatusPublisher {
     /// The switch was written or read since `tables` was made.
     pub table_use_dirty: bool,
     /// The results of the probes, for each other gateway.
-    peers: Arc<BTreeMap<GatewayId, PeerView>>,
-    /// The earliest time of the next copy of `peers`.
+    probe_results: Arc<BTreeMap<GatewayId, PeerView>>,
+    /// The earliest time of the next copy of `probe_results`.
     next_probe_results: Duration,
-    /// Counts of answers to endpoints.
+    /// Counts of answers to endpoints (hosts on an access LAN).
     endpoints: Arc<Vec<EndpointCount>>,
     /// The counts from which `endpoints` was made.
     published_counts: Counts,
@@ -66,7 +66,7 @@ impl StatusPublisher {
             last_bad_checksum: None,
             tables: Vec::new(),
             table_use_dirty: true,
-            peers: Arc::default(),
+            probe_results: Arc::default(),
             next_probe_results: Duration::ZERO,
             endpoints: Arc::default(),
             published_counts: Counts::default(),
@@ -83,11 +83,11 @@ impl StatusPublisher {
     /// Publishes the present state.
     pub fn publish(&mut self, cx: &Context, attachment: &EndpointAttachment, prober: &Prober, now: Duration) {
         if std::mem::take(&mut self.table_use_dirty) {
-            self.tables = io::table_use(cx.reconciler.table_use(), &cx.sizes);
+            self.tables = io::table_use(cx.reconciler.table_use(), &cx.table_sizes);
         }
         if now >= self.next_probe_results {
             self.next_probe_results = now + PROBE_RESULTS_INTERVAL;
-            self.peers = Arc::new(prober.view());
+            self.probe_results = Arc::new(prober.view());
         }
         // Publish at once, because the next call may be much later.
         if *attachment.endpoints.counts() != self.published_counts {
@@ -97,13 +97,13 @@ impl StatusPublisher {
 
         let plan = cx.planner.plan();
         let provisioning = &attachment.provisioning;
-        let silent_since = cx.frames.silent_since();
-        let switch = self.switch_status(cx, silent_since.is_some());
+        let silent_since = cx.switch.silent_since();
+        let switch = self.report_switch_status(cx, silent_since.is_some());
         self.snapshot.send_replace(Snapshot {
             switch,
             planned: plan.table_entries().len(),
             applied: plan.applied(),
-            peers: self.peers.clone(),
+            peers: self.probe_results.clone(),
             tables: self.tables.clone(),
             provisional: self.provisional,
             packet_ins: self.packet_ins,
@@ -121,8 +121,9 @@ impl StatusPublisher {
         });
     }
 
-    /// The switch's status, after log lines and events about its changes. `is_silent`: it does not answer.
-    fn switch_status(&mut self, cx: &Context, is_silent: bool) -> Status {
+    /// Logs and publishes the changes of the switch's status, and returns it. A switch `is_silent` while it is
+    /// connected but answers no calls.
+    fn report_switch_status(&mut self, cx: &Context, is_silent: bool) -> Status {
         let mut switch = cx.reconciler.status();
         if is_silent {
             // The reconciler's last state would hide the cause.

@@ -49,14 +49,14 @@ impl Actor {
 
     /// Handles the outcome of a read or write, or a change of the session.
     fn on_reconciler_event(&mut self, now: Duration, generation: u64, event: Event) {
-        if !self.reconciliation.accepts(&mut self.cx, generation, &event) {
+        if !self.reconciliation.admit_event(&mut self.cx, generation, &event) {
             return;
         }
         self.status.table_use_dirty = true;
-        self.attachment.provisioning.state_changed();
+        self.attachment.provisioning.mark_changed();
 
         // This comes before the reconciler compares the switch with the plan, or it would delete those entries.
-        if let Some(read) = self.reconciliation.entries_to_adopt(&event) {
+        if let Some(read) = self.reconciliation.take_entries_to_adopt(&event) {
             self.adopt_entries(now, read);
         }
         self.cx.reconciler.handle(now, self.cx.planner.plan(), event);
@@ -79,7 +79,7 @@ impl Actor {
         self.groups.kept_flows.on_entries(cx, now, has_groups);
         // Until the members are restored, other gateways must not hear that there are none.
         if !self.groups.kept_flows.is_reading() {
-            self.peers.adopt(cx, entries);
+            self.count_exchange.adopt(cx, entries);
         }
         self.mac_learning.tick(cx);
     }
@@ -146,16 +146,16 @@ impl Actor {
             Some(CheckMessage::Answer(router, nonce)) => {
                 self.router_checks.on_answer(now.mono, router, nonce);
                 if let Ok(nonce) = u32::try_from(nonce) {
-                    self.peers.through_gateways.tunnels.on_answer(now.mono, nonce);
+                    self.count_exchange.through_gateways.tunnels.on_answer(now.mono, nonce);
                 }
             }
             Some(CheckMessage::SelfTest(nonce)) => {
                 self.router_checks.series.on_self_test(now.mono, nonce);
                 self.groups.checks.on_self_test(now.mono, nonce);
-                self.peers.through_gateways.checks.on_self_test(now.mono, nonce);
+                self.count_exchange.through_gateways.checks.on_self_test(now.mono, nonce);
             }
             None => {
-                let is_poll = self.peers.on_datagram(cx, now.mono, from, message);
+                let is_poll = self.count_exchange.on_datagram(cx, now.mono, from, message);
                 if !is_poll {
                     self.registration.on_message(cx, &mut self.groups, now, from, to, message);
                 }
@@ -170,7 +170,7 @@ impl Actor {
             self.router_checks.on_undeliverable(now, to, payload);
             return;
         }
-        let is_from_other_gateway = self.peers.on_check_reply(&self.cx, now, reply);
+        let is_from_other_gateway = self.count_exchange.on_check_reply(&self.cx, now, reply);
         if !is_from_other_gateway {
             self.groups.checks.on_reply(&mut self.cx, now, frame, reply);
         }

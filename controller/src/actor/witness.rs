@@ -138,6 +138,7 @@ impl Actor {
             .or(seen("a router has answered a check", checks.rounds.answered_at(router), now))
             .or(seen("a router has sent a keepalive", self.registration.registrar.last_heard(router), now));
         let is_recent = matches!(sign, Sign::Seen { age, .. } if age <= CLIENT_COUNTS_FOR);
+        // For a router that answers no checks, its own gateway vouches. That does not prove the path from here.
         if checks.rounds.is_vouched(router) && !is_recent {
             return Sign::Unobtainable("the paths to routers of releases that answer no checks");
         }
@@ -146,11 +147,11 @@ impl Actor {
 
     /// The sign of each tunnel to another gateway. A failing one also gets a group that suffers from it, as an example.
     fn tunnel_evidence(&self, now: Duration) -> BTreeMap<Tunnel, TunnelEvidence> {
-        let deliveries: BTreeMap<_, _> = self.peers.through_gateways.tunnels.deliveries(now).collect();
+        let deliveries: BTreeMap<_, _> = self.count_exchange.through_gateways.tunnels.deliveries(now).collect();
         let checkable = tunnel_checks::checkable(&self.cx);
         let mut tunnels = BTreeMap::new();
         let mut searches_left = MAX_SEARCHED_GROUPS;
-        self.cx.state.read(|model| {
+        self.cx.known_state.read(|model| {
             for (tunnel, group) in tunnel_checks::uses(&self.cx, model) {
                 let sign = match deliveries.get(&tunnel) {
                     Some(Delivery::AnsweredAt(at)) => seen("a check has passed it", Some(*at), now),
@@ -189,12 +190,13 @@ impl Actor {
             }
         }
 
-        for (group, to) in self.cx.planner.proxies_by_group() {
+        let gateways_by_group = self.cx.planner.proxies_by_group();
+        for (group, to) in gateways_by_group {
             // While a member here renews its lease, the other gateway is only a backup, and its signs do not count.
             if here.get(&group).is_some_and(|shares| shares.values().any(|share| !share.silent)) {
                 continue;
             }
-            let answered_at = self.peers.through_gateways.checks.seen_at(&(group, to));
+            let answered_at = self.count_exchange.through_gateways.checks.seen_at(&(group, to));
             add(group, seen("a member at another gateway has answered a check", answered_at, now));
 
             // A working tunnel is enough, because the other gateway's own status covers the rest of the way.

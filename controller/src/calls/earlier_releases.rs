@@ -52,7 +52,8 @@ const MAX_STREAMS: usize = 256;
 /// Capacity of a call's queue for parts of the request.
 const QUEUE_CAPACITY: usize = 16;
 
-/// gRPC services of this controller that peers of earlier releases may call. Empty until the operator API has started.
+/// gRPC services of this controller that controllers of earlier releases may call. Empty until the operator API has
+/// started.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PeerServices {
     services: Arc<OnceLock<Routes>>,
@@ -250,19 +251,19 @@ impl PeerChannel {
     }
 
     /// Makes one turn of a streaming call.
-    async fn exchange(&self, call: u64, what: What) -> Result<peers::Called, Status> {
+    async fn take_turn(&self, call: u64, what: What) -> Result<peers::Called, Status> {
         self.ask(question::What::Turn(Turn { call, what: Some(what) })).await
     }
 
     async fn call_by_long_polls(self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let call = random_u64();
         let (head, request) = request.into_parts();
-        self.exchange(call, What::Begin(head.uri.path().to_owned())).await?;
+        self.take_turn(call, What::Begin(head.uri.path().to_owned())).await?;
         tokio::spawn(self.clone().send_request(call, request));
 
         // Long polls end empty until the service has responded.
         let headers = loop {
-            let answer = self.exchange(call, What::Listen(true)).await?;
+            let answer = self.take_turn(call, What::Listen(true)).await?;
             if !answer.headers.is_empty() {
                 break answer.headers;
             }
@@ -270,12 +271,12 @@ impl PeerChannel {
 
         // Each further long poll yields the next frames of the body.
         let answers = stream::try_unfold(false, move |has_ended| {
-            let peer = self.clone();
+            let channel = self.clone();
             async move {
                 if has_ended {
                     return Ok::<_, Status>(None);
                 }
-                let answer = peer.exchange(call, What::Listen(true)).await?;
+                let answer = channel.take_turn(call, What::Listen(true)).await?;
                 let has_ended = answer.ended;
                 Ok(Some((stream::iter(body_frames(answer).map(Ok::<_, Status>)), has_ended)))
             }
@@ -287,13 +288,13 @@ impl PeerChannel {
     async fn send_request(self, call: u64, mut request: Body) {
         while let Some(Ok(part)) = request.frame().await {
             if let Ok(data) = part.into_data()
-                && self.exchange(call, What::More(data.into())).await.is_err()
+                && self.take_turn(call, What::More(data.into())).await.is_err()
             {
                 return;
             }
         }
         // If this message is lost, the call ends for lack of long polls.
-        let _ = self.exchange(call, What::End(true)).await;
+        let _ = self.take_turn(call, What::End(true)).await;
     }
 }
 
@@ -325,8 +326,8 @@ mod tests {
         network.be_earlier_release(true);
         for store in [&first, &second] {
             let node = 3 - store.id();
-            for peer in [PeerChannel::at(store, node, TRANSFER_GRACE), PeerChannel::streaming(store, node)] {
-                assert_eq!(collect(peer, vec![verdict(7), verdict(8)]).await, (vec![7, 8], None));
+            for channel in [PeerChannel::at(store, node, TRANSFER_GRACE), PeerChannel::streaming(store, node)] {
+                assert_eq!(collect(channel, vec![verdict(7), verdict(8)]).await, (vec![7, 8], None));
             }
             let failed = collect(PeerChannel::streaming(store, node), vec![verdict(1), Default::default()]).await;
             assert_eq!(failed, (vec![1], Some((Code::InvalidArgument, "no verdict".to_owned()))));

@@ -47,7 +47,7 @@ impl Expiry {
         })
     }
 
-    /// The expiry of a certificate that a router, a member, an endpoint or a peer has shown.
+    /// The expiry of a certificate that a router, a member, an endpoint or another operator's cluster has shown.
     pub(crate) fn of_seen(SeenCertificate { warn_from, not_after, holder }: SeenCertificate) -> Self {
         Self {
             file: holder,
@@ -85,11 +85,11 @@ impl Expiry {
 pub(crate) type Endings = Arc<RwLock<Vec<Expiry>>>;
 
 /// Logs once a day which certificates expire soon.
-pub async fn warn_daily(endings: impl Fn() -> Vec<Expiry>, unix: impl Fn() -> Duration) {
+pub async fn warn_daily(expiries: impl Fn() -> Vec<Expiry>, unix: impl Fn() -> Duration) {
     let mut days = tokio::time::interval(Duration::from_secs(86_400));
     loop {
         days.tick().await;
-        for warning in endings().iter().filter_map(|ending| ending.warning(unix())) {
+        for warning in expiries().iter().filter_map(|expiry| expiry.warning(unix())) {
             tracing::warn!("{warning}");
         }
     }
@@ -101,23 +101,23 @@ mod tests {
 
     #[test]
     fn a_warning_precedes_the_expiry_of_a_certificate() {
-        let ending = |from| {
+        let expiry = |from| {
             let mut params = rcgen::CertificateParams::new(["controller".to_owned()]).unwrap();
             (params.not_before, params.not_after) = (from, rcgen::date_time_ymd(2027, 3, 1));
             let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
             Expiry::of(&Pem { name: "api.remote.cert: c.crt".into(), text: certificate.pem() }).unwrap()
         };
-        let of_a_week = ending(rcgen::date_time_ymd(2027, 2, 22));
-        let ending = ending(rcgen::date_time_ymd(2026, 3, 1));
-        let days = |days: u64| ending.at - Duration::from_secs(days * 86_400);
+        let of_a_week = expiry(rcgen::date_time_ymd(2027, 2, 22));
+        let expiry = expiry(rcgen::date_time_ymd(2026, 3, 1));
+        let days = |days: u64| expiry.at - Duration::from_secs(days * 86_400);
         assert!(of_a_week.warning(days(3)).is_none() && of_a_week.warning(days(2)).is_some());
         assert_eq!(of_a_week.earliness(days(7)), None);
         let early = of_a_week.earliness(days(10)).unwrap();
         assert!(early.ends_with("becomes valid only in 3 days"), "{early}");
-        assert_eq!(ending.warning(days(31)), None);
-        let warning = ending.warning(days(12)).unwrap();
+        assert_eq!(expiry.warning(days(31)), None);
+        let warning = expiry.warning(days(12)).unwrap();
         assert!(warning.starts_with("api.remote.cert: c.crt: the certificate ends in 12 days"), "{warning}");
-        let late = ending.warning(ending.at + Duration::from_secs(3 * 86_400)).unwrap();
+        let late = expiry.warning(expiry.at + Duration::from_secs(3 * 86_400)).unwrap();
         assert!(late.contains("ended 3 days ago"), "{late}");
     }
 }

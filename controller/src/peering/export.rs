@@ -52,8 +52,8 @@ impl Peering {
             Request::Subscribe(description, subscription) => {
                 // A peer has one connection here. Storing the sender drops that of an earlier connection, and so ends
                 // it.
-                let (holder, replaced) = oneshot::channel();
-                self.exports.lock().entry(description.cluster).or_default().holder = Some(holder);
+                let (keep_open, replaced) = oneshot::channel();
+                self.exports.lock().entry(description.cluster).or_default().keep_open = Some(keep_open);
                 tokio::select! {
                     _ = replaced => Ok(()),
                     Err(refusal) = self.export(connection, *description, subscription) => Err(refusal),

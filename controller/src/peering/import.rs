@@ -39,7 +39,7 @@ pub(super) struct Import {
     /// Refusals that the cluster has not recorded yet.
     log: RefusalLog,
     /// Counts the failed attempts, to take the peer's addresses in turn.
-    failures: usize,
+    failed_attempts: usize,
     /// The pause before the next round of attempts.
     pause: Duration,
 }
@@ -54,7 +54,7 @@ impl Drop for Import {
 
 impl Import {
     pub fn new(peering: Peering, peer: ClusterId) -> Self {
-        Self { peering, peer, log: RefusalLog::default(), failures: 0, pause: RETRY_PAUSE.min }
+        Self { peering, peer, log: RefusalLog::default(), failed_attempts: 0, pause: RETRY_PAUSE.min }
     }
 
     /// Reads the peer's record in the replica; `None` if the peer was removed.
@@ -74,7 +74,8 @@ impl Import {
         loop {
             if let Some(failure) = self.try_all_addresses().await {
                 self.set_lost(&failure).await;
-                self.expire(failure.reason == Reason::NotPeer).await;
+                let is_removed = failure.reason == Reason::NotPeer;
+                self.expire(is_removed).await;
                 self.record_refusals().await;
             }
             sleep(self.pause).await;
@@ -85,14 +86,16 @@ impl Import {
     /// Imports until each address has failed once. `None`: the settings have changed, or a long connection has ended.
     async fn try_all_addresses(&mut self) -> Option<PeeringRefusal> {
         let description = self.read(|peer| peer.description.clone())?;
-        let mut failures = Vec::new();
+        let mut refusals = Vec::new();
         for _ in &description.addresses {
-            let turn = self.failures % description.addresses.len();
-            let address = &description.addresses[turn];
+            let address_index = self.failed_attempts % description.addresses.len();
+            let address = &description.addresses[address_index];
 
             let began = self.peering.clock.mono();
             let greeted_with = self.own_addresses();
-            let welcomed = self.peering.greet(address, self.peer, &description.controller_authorities, None).await;
+            // Without a token, the greeting subscribes to the exports.
+            let token = None;
+            let welcomed = self.peering.greet(address, self.peer, &description.controller_authorities, token).await;
             let was_open = welcomed.is_ok();
             let outcome = match welcomed {
                 Ok(welcomed) => self.import(welcomed, &greeted_with).await,
@@ -103,11 +106,12 @@ impl Import {
                 return None;
             };
 
-            self.failures += 1;
+            self.failed_attempts += 1;
             let refusal = at_address(address, &refusal);
             if !matches!(refusal.reason, Reason::Unavailable | Reason::NotPeer) {
                 self.log.add(&refusal);
             }
+            // The end of a working connection is recorded at once, without trying the other addresses first.
             if was_open && self.read(|peer| peer.lost.is_none())? {
                 self.set_lost(&refusal).await;
             }
@@ -116,13 +120,13 @@ impl Import {
                 self.pause = RETRY_PAUSE.min;
                 return None;
             }
-            failures.push((turn, refusal));
+            refusals.push((address_index, refusal));
         }
 
         // In the order of the addresses, so that each round has the same text and writes nothing.
-        failures.sort_by_key(|(turn, _)| *turn);
+        refusals.sort_by_key(|(address_index, _)| *address_index);
         let mut best = None;
-        for (_, failure) in failures {
+        for (_, failure) in refusals {
             best = Some(more_informative(best, failure));
         }
         best
@@ -189,10 +193,12 @@ impl Import {
         let wake = match self.peering.store.read(|replica| importer.step(now, replica, &mut self.log)) {
             Step::Wait(until) => until,
             Step::Propose(change) => {
+                // The importer proposes this change only to record that the peer is no longer lost.
                 if matches!(*change, PeeringChange::SetLost { .. }) {
                     tracing::info!(peer = self.read(|peer| peer.name.clone()), "a peer is connected");
                 }
                 if !self.propose(*change).await {
+                    // The importer has counted on the change, and has to compare everything with the replica again.
                     importer.audit();
                 }
                 now.mono

@@ -56,7 +56,7 @@ pub(crate) type PeerCertificates = Arc<Mutex<BTreeMap<(ClusterId, bool), SeenCer
 #[derive(Default)]
 pub(super) struct ExportSlot {
     /// Dropped to end the connection.
-    pub holder: Option<oneshot::Sender<()>>,
+    pub keep_open: Option<oneshot::Sender<()>>,
     /// The earliest begin of the next one.
     pub next_begin: Duration,
 }
@@ -143,6 +143,7 @@ impl Peering {
         let (_, certificate) = x509_parser::parse_x509_certificate(connection.chain.first()?).ok()?;
         let not_after: u64 = certificate.validity().not_after.timestamp().try_into().ok()?;
         let expires_soon_from = warn_from(&certificate);
+        // A connection lasts at most a tenth of the time in which the certificate expires soon.
         let max_age = MAX_AGE_BEFORE_EXPIRY.min(Duration::from_secs(not_after - expires_soon_from) / 10);
 
         // The peer may have renewed its certificate since this connection began. So a warning waits until a new

@@ -42,6 +42,7 @@ impl Peering {
     async fn listen(&self, mut incoming: mpsc::Receiver<Connection>) {
         let mut connections = JoinSet::new();
         while let Some(connection) = incoming.recv().await {
+            // Frees the tasks that have ended.
             while connections.try_join_next().is_some() {}
             connections.spawn(self.clone().serve(connection));
         }
@@ -79,19 +80,19 @@ impl Peering {
         loop {
             changed.mark_unchanged();
             while tasks.try_join_next().is_some() {}
-            let mut peers: BTreeSet<_> = self
+            let mut peerings: BTreeSet<_> = self
                 .store
                 .read(|replica| replica.peers().map(|peer| (peer.description.cluster, peer.invitation)).collect());
-            let has_peers = !peers.is_empty();
+            let has_peers = !peerings.is_empty();
             if has_peers && !self.store.is_leader() {
-                peers.clear();
+                peerings.clear();
             }
 
-            for (_, task) in imports.extract_if(.., |peer, _| !peers.contains(peer)) {
+            for (_, task) in imports.extract_if(.., |peering, _| !peerings.contains(peering)) {
                 task.abort();
             }
-            for peer @ (cluster, _) in peers {
-                imports.entry(peer).or_insert_with(|| tasks.spawn(Import::new(self.clone(), cluster).run()));
+            for peering @ (cluster, _) in peerings {
+                imports.entry(peering).or_insert_with(|| tasks.spawn(Import::new(self.clone(), cluster).run()));
             }
 
             // A change of the leader does not change the replica, so it has to be polled.

@@ -4,7 +4,7 @@
 //! They have a thread of their own: packets that wait behind other tasks of the runtime would end sessions.
 //!
 //! ```text
-//!   speaker::run ──peers──▶ BfdThread ──▶ Speaker, on the thread ──states──▶ the tasks of the BGP sessions
+//!   speaker::run ──neighbours──▶ BfdThread ──▶ Speaker, on the thread ──states──▶ the tasks of the BGP sessions
 //! ```
 
 mod socket;
@@ -32,34 +32,34 @@ const MAX_PACKET: usize = u8::MAX as usize;
 
 /// A neighbour with BFD.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct BfdPeer {
+pub(crate) struct BfdNeighbour {
     pub address: Ipv4Addr,
     /// Local address; `None` lets the kernel select one.
     pub source: Option<Ipv4Addr>,
     pub interval: Duration,
 }
 
-/// The handle of the thread, which runs a session to each peer. The thread starts with the first peer, and ends when
-/// this is dropped.
+/// The handle of the thread, which runs a session to each neighbour. The thread starts with the first neighbour, and
+/// ends when this is dropped.
 ///
 /// Sessions end without a message, so a neighbour notices that only after its detection time. `AdminDown` is not sent,
 /// because most neighbours would treat it as a failure and drop the routes at once.
 #[derive(Default)]
 pub(super) struct BfdThread {
-    peers: watch::Sender<Vec<BfdPeer>>,
+    neighbours: watch::Sender<Vec<BfdNeighbour>>,
     states: watch::Sender<BTreeMap<Ipv4Addr, State>>,
 }
 
 impl BfdThread {
-    /// Replaces the peers. The sessions of unchanged ones continue.
-    pub(super) fn set_peers(&mut self, peers: Vec<BfdPeer>) {
-        if !peers.is_empty() && self.peers.receiver_count() == 0 {
-            let speaker = Speaker::new(self.peers.subscribe(), self.states.clone());
+    /// Replaces the neighbours. The sessions of unchanged ones continue.
+    pub(super) fn set_neighbours(&mut self, neighbours: Vec<BfdNeighbour>) {
+        if !neighbours.is_empty() && self.neighbours.receiver_count() == 0 {
+            let speaker = Speaker::new(self.neighbours.subscribe(), self.states.clone());
             if let Err(error) = std::thread::Builder::new().name("dmux-bfd".to_owned()).spawn(|| speaker.run()) {
                 tracing::error!(%error, "no BFD, because its thread cannot start");
             }
         }
-        self.peers.send_replace(peers);
+        self.neighbours.send_replace(neighbours);
     }
 
     /// The states of the sessions, by address.
@@ -74,21 +74,21 @@ struct Speaker {
     sessions: Sessions,
     transmitters: BTreeMap<Ipv4Addr, Transmitter>,
     /// Closed when the thread has to end.
-    peers: watch::Receiver<Vec<BfdPeer>>,
+    neighbours: watch::Receiver<Vec<BfdNeighbour>>,
     states: watch::Sender<BTreeMap<Ipv4Addr, State>>,
 }
 
 impl Speaker {
-    fn new(peers: watch::Receiver<Vec<BfdPeer>>, states: watch::Sender<BTreeMap<Ipv4Addr, State>>) -> Self {
-        Self { start: Instant::now(), sessions: Sessions::default(), transmitters: BTreeMap::new(), peers, states }
+    fn new(neighbours: watch::Receiver<Vec<BfdNeighbour>>, states: watch::Sender<BTreeMap<Ipv4Addr, State>>) -> Self {
+        Self { start: Instant::now(), sessions: Sessions::default(), transmitters: BTreeMap::new(), neighbours, states }
     }
 
     fn run(mut self) {
         if let Err(error) = socket::raise_priority() {
             tracing::debug!(%error, "BFD has the priority of an ordinary thread");
         }
-        while self.peers.has_changed().is_ok() {
-            // Without peers the port is free for other programs.
+        while self.neighbours.has_changed().is_ok() {
+            // Without neighbours the port is free for other programs.
             match self.open() {
                 Some(receiver) => self.serve(&receiver),
                 None => std::thread::sleep(MAX_WAIT),
@@ -96,9 +96,9 @@ impl Speaker {
         }
     }
 
-    /// Receives and sends packets until there are no peers left.
+    /// Receives and sends packets until there are no neighbours left.
     fn serve(&mut self, receiver: &UdpSocket) {
-        while self.follow_peers() {
+        while self.follow_neighbours() {
             let until = self.sessions.deadline().unwrap_or(Duration::MAX);
             let wait = until.saturating_sub(self.start.elapsed()).min(MAX_WAIT);
             if let Err(error) = socket::wait(receiver, wait) {
@@ -110,7 +110,8 @@ impl Speaker {
             // a session up.
             let now = self.start.elapsed();
             self.receive(receiver, now);
-            for (neighbour, packet) in self.sessions.poll(now, random_u64() as u8) {
+            let jitter = random_u64() as u8;
+            for (neighbour, packet) in self.sessions.poll(now, jitter) {
                 if let Some(transmitter) = self.transmitters.get_mut(&neighbour) {
                     transmitter.send(&packet);
                 }
@@ -120,22 +121,22 @@ impl Speaker {
     }
 
     /// Adds and removes sessions. Returns whether there are any to serve.
-    fn follow_peers(&mut self) -> bool {
-        let Ok(has_changed) = self.peers.has_changed() else { return false };
+    fn follow_neighbours(&mut self) -> bool {
+        let Ok(has_changed) = self.neighbours.has_changed() else { return false };
         if has_changed {
-            let peers = self.peers.borrow_and_update().clone();
+            let neighbours = self.neighbours.borrow_and_update().clone();
             self.transmitters.retain(|&address, transmitter| {
-                let stays = peers.contains(&transmitter.peer);
+                let stays = neighbours.contains(&transmitter.neighbour);
                 if !stays {
                     self.sessions.remove(address);
                 }
                 stays
             });
-            for peer in peers {
-                if let Entry::Vacant(vacant) = self.transmitters.entry(peer.address) {
+            for neighbour in neighbours {
+                if let Entry::Vacant(vacant) = self.transmitters.entry(neighbour.address) {
                     let discriminator = NonZeroU32::new(random_u64() as u32).unwrap_or(NonZeroU32::MIN);
-                    self.sessions.add(peer.address, peer.interval, discriminator);
-                    vacant.insert(Transmitter::new(peer));
+                    self.sessions.add(neighbour.address, neighbour.interval, discriminator);
+                    vacant.insert(Transmitter::new(neighbour));
                 }
             }
             self.publish();
@@ -146,7 +147,7 @@ impl Speaker {
     /// Opens the socket at the port of control packets. `None` if there are no sessions to serve.
     fn open(&mut self) -> Option<UdpSocket> {
         let mut last_error = None;
-        while self.follow_peers() {
+        while self.follow_neighbours() {
             match socket::receiver() {
                 Ok(receiver) => return Some(receiver),
                 Err(error) => {
@@ -162,7 +163,7 @@ impl Speaker {
             }
             // The pause is taken in short steps, because the thread may have to end.
             let attempt = Instant::now();
-            while attempt.elapsed() < OPEN_RETRY_PAUSE && self.follow_peers() {
+            while attempt.elapsed() < OPEN_RETRY_PAUSE && self.follow_neighbours() {
                 std::thread::sleep(MAX_WAIT);
             }
         }
@@ -217,15 +218,15 @@ fn log_rejected(from: Ipv4Addr, reason: &Rejected, count: u64) {
 
 /// Sends the packets of a session, all from one port (RFC 5881 §4).
 struct Transmitter {
-    peer: BfdPeer,
+    neighbour: BfdNeighbour,
     /// Opened for the first packet, and again after an error, because the local address may appear later.
     socket: Option<UdpSocket>,
     last_error: Option<io::ErrorKind>,
 }
 
 impl Transmitter {
-    fn new(peer: BfdPeer) -> Self {
-        Self { peer, socket: None, last_error: None }
+    fn new(neighbour: BfdNeighbour) -> Self {
+        Self { neighbour, socket: None, last_error: None }
     }
 
     /// Sends a packet. An error is logged only if it differs from the last one.
@@ -235,7 +236,7 @@ impl Transmitter {
         if kind != self.last_error
             && let Some(error) = error
         {
-            let BfdPeer { address, source, .. } = &self.peer;
+            let BfdNeighbour { address, source, .. } = &self.neighbour;
             tracing::warn!(neighbour = %address, ?source, %error, "BFD packets cannot be sent");
         }
         self.last_error = kind;
@@ -244,9 +245,9 @@ impl Transmitter {
     fn try_send(&mut self, packet: &Packet) -> io::Result<()> {
         let socket = match &mut self.socket {
             Some(socket) => socket,
-            none => none.insert(socket::transmitter(self.peer.source.unwrap_or(Ipv4Addr::UNSPECIFIED))?),
+            none => none.insert(socket::transmitter(self.neighbour.source.unwrap_or(Ipv4Addr::UNSPECIFIED))?),
         };
-        socket.send_to(&packet.encode(), (self.peer.address, PORT)).map(|_| ())
+        socket.send_to(&packet.encode(), (self.neighbour.address, PORT)).map(|_| ())
     }
 }
 
@@ -259,7 +260,7 @@ mod tests {
 
     fn speaker() -> (BfdThread, Speaker) {
         let handle = BfdThread::default();
-        let speaker = Speaker::new(handle.peers.subscribe(), handle.states.clone());
+        let speaker = Speaker::new(handle.neighbours.subscribe(), handle.states.clone());
         (handle, speaker)
     }
 
@@ -284,16 +285,17 @@ mod tests {
 
     #[test]
     fn the_session_of_an_unchanged_peer_outlasts_changes_of_others() {
-        let peer = |host| BfdPeer { address: Ipv4Addr::new(127, 0, 0, host), source: None, interval: INTERVAL };
+        let neighbour =
+            |host| BfdNeighbour { address: Ipv4Addr::new(127, 0, 0, host), source: None, interval: INTERVAL };
         let (mut handle, mut speaker) = speaker();
-        let mut follow = |peers| {
-            handle.set_peers(peers);
-            speaker.follow_peers();
+        let mut follow = |neighbours| {
+            handle.set_neighbours(neighbours);
+            speaker.follow_neighbours();
             speaker.sessions.iter().map(|(address, session)| (address, session.discriminator())).collect::<Vec<_>>()
         };
-        let before = follow(vec![peer(1), peer(2)]);
-        let after = follow(vec![peer(1), peer(3)]);
+        let before = follow(vec![neighbour(1), neighbour(2)]);
+        let after = follow(vec![neighbour(1), neighbour(3)]);
         assert_eq!(after[0], before[0]);
-        assert_eq!((after.len(), after[1].0), (2, peer(3).address));
+        assert_eq!((after.len(), after[1].0), (2, neighbour(3).address));
     }
 }

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::socket::{self, ConnectError};
-use super::{Peer, SessionStatus, Sessions, off_link};
+use super::{NeighbourSettings, SessionStatus, Sessions, off_link};
 use crate::announce::bgp::{Action, Session, SessionConfig, SessionError, State};
 use crate::announce::{Announcement, bfd};
 use crate::config::{ConfigFile, NeighbourConfig};
@@ -46,19 +46,21 @@ pub(super) async fn run(
     mut bfd_states: BfdStates,
     sessions: watch::Sender<Sessions>,
 ) {
-    let Some(mut peer) = Peer::of(&config.borrow_and_update(), address) else { return };
-    let mut connected = ConnectedSession::to(&peer, announcement.borrow_and_update().clone());
-    if peer.neighbour.bfd_ms.is_some() {
+    let Some(mut settings) = NeighbourSettings::of(&config.borrow_and_update(), address) else { return };
+    let mut connected = ConnectedSession::to_neighbour(&settings, announcement.borrow_and_update().clone());
+    if settings.neighbour.bfd_ms.is_some() {
+        // The first attempt waits a short time for BFD: the end of the previous process's BFD session would otherwise
+        // end the new BGP session, too.
         connected.session.await_path(connected.now());
     }
-    let mut status = SessionStatus::new(&peer);
+    let mut status = SessionStatus::new(&settings);
     // The BFD session may have its state already.
     bfd_states.mark_changed();
 
     loop {
         connected.session.announce_ipv6(connected.now(), *ipv6.borrow_and_update());
         connected.run_due_steps();
-        status.update(&peer, &connected.session);
+        status.update(&settings, &connected.session);
         sessions.send_if_modified(|all| {
             let before = all.insert(address, status.clone());
             before.as_ref() != Some(&status)
@@ -80,17 +82,17 @@ pub(super) async fn run(
                 if changed.is_err() {
                     return;
                 }
-                let Some(new) = Peer::of(&config.borrow_and_update(), address) else { break };
-                if new.can_continue(&peer) {
+                let Some(new) = NeighbourSettings::of(&config.borrow_and_update(), address) else { break };
+                if new.can_continue(&settings) {
                     connected.session.set_path(connected.now(), new.session.path.clone());
                     status.check_next_hop(&new);
                 } else {
                     tracing::info!("BGP session with {address} restarts with new parameters");
                     // No NOTIFICATION, so that the neighbour keeps the routes meanwhile (RFC 4724).
-                    connected = ConnectedSession::to(&new, announcement.borrow_and_update().clone());
+                    connected = ConnectedSession::to_neighbour(&new, announcement.borrow_and_update().clone());
                     status = SessionStatus { bfd: status.bfd, ..SessionStatus::new(&new) };
                 }
-                peer = new;
+                settings = new;
             }
             Ok(()) = bfd_states.changed() => {
                 let state = bfd_states.borrow_and_update().get(&address).copied();
@@ -107,9 +109,9 @@ pub(super) async fn run(
 }
 
 impl SessionStatus {
-    fn new(peer: &Peer) -> Self {
+    fn new(settings: &NeighbourSettings) -> Self {
         let mut status = Self {
-            remote_as: peer.neighbour.remote_as,
+            remote_as: settings.neighbour.remote_as,
             state: State::Idle,
             since: Instant::now(),
             last_error: String::new(),
@@ -119,19 +121,19 @@ impl SessionStatus {
             off_link: None,
             carries_ipv6: false,
         };
-        status.check_next_hop(peer);
+        status.check_next_hop(settings);
         status
     }
 
     /// Copies the session's state, and logs its changes.
-    fn update(&mut self, peer: &Peer, session: &Session) {
-        let address = peer.neighbour.address;
+    fn update(&mut self, settings: &NeighbourSettings, session: &Session) {
+        let address = settings.neighbour.address;
         let last_error = session.last_error().map(ToString::to_string).unwrap_or_default();
         if self.state != session.state() {
             if session.state() == State::Established {
                 tracing::info!("BGP session with {address} is established");
                 // The interface may have got its address after the start.
-                self.check_next_hop(peer);
+                self.check_next_hop(settings);
             }
             self.state = session.state();
             self.since = Instant::now();
@@ -146,8 +148,8 @@ impl SessionStatus {
     }
 
     /// Warns once if the routes' next hop is not on the neighbour's link.
-    fn check_next_hop(&mut self, peer: &Peer) {
-        let warning = off_link::warning(peer.neighbour.address, peer.session.path.next_hop);
+    fn check_next_hop(&mut self, settings: &NeighbourSettings) {
+        let warning = off_link::warning(settings.neighbour.address, settings.session.path.next_hop);
         if warning != self.off_link
             && let Some(new) = &warning
         {
@@ -188,10 +190,10 @@ impl ConnectedSession {
     }
 
     /// A session that connects to its neighbour.
-    fn to(peer: &Peer, announcement: Announcement) -> Self {
-        let mut connected = Self::new(peer.session.clone(), Connection::Closed, Some(peer.neighbour.clone()));
+    fn to_neighbour(settings: &NeighbourSettings, announcement: Announcement) -> Self {
+        let mut connected = Self::new(settings.session.clone(), Connection::Closed, Some(settings.neighbour.clone()));
         connected.session.announce(Duration::ZERO, announcement);
-        connected.session.offer_ipv6(peer.ipv6_next_hop);
+        connected.session.offer_ipv6(settings.ipv6_next_hop);
         connected
     }
 

@@ -81,7 +81,7 @@ pub(crate) async fn run(
     let mut running = BTreeSet::new();
     loop {
         let file = config.borrow_and_update().clone();
-        bfd.set_peers(neighbours(&file).filter_map(bfd_peer).collect());
+        bfd.set_neighbours(neighbours(&file).filter_map(bfd_neighbour).collect());
         for address in neighbours(&file).map(|neighbour| neighbour.address) {
             let is_new = running.insert(address);
             if !is_new {
@@ -131,20 +131,20 @@ fn neighbours(file: &ConfigFile) -> impl Iterator<Item = &NeighbourConfig> {
 }
 
 /// `None` if the neighbour has no BFD.
-fn bfd_peer(neighbour: &NeighbourConfig) -> Option<bfd::BfdPeer> {
+fn bfd_neighbour(neighbour: &NeighbourConfig) -> Option<bfd::BfdNeighbour> {
     let interval = Duration::from_millis(neighbour.bfd_ms?.into());
-    Some(bfd::BfdPeer { address: neighbour.address, source: neighbour.source, interval })
+    Some(bfd::BfdNeighbour { address: neighbour.address, source: neighbour.source, interval })
 }
 
 /// The configuration of the session with one neighbour.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Peer {
+struct NeighbourSettings {
     neighbour: NeighbourConfig,
     session: SessionConfig,
     ipv6_next_hop: Option<std::net::Ipv6Addr>,
 }
 
-impl Peer {
+impl NeighbourSettings {
     /// `None` if the file has no such neighbour.
     fn of(file: &ConfigFile, address: Ipv4Addr) -> Option<Self> {
         let announce = file.routing.announce.as_ref()?;

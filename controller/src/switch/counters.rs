@@ -25,6 +25,10 @@ use crate::lending;
 /// Maximum counters in one read, because a switch accepts no writes while it prepares an answer.
 const READ_AT_ONCE: usize = 1_024;
 
+/// The positions of the two directions in [`lending::ByteCounters`].
+const FROM_ENDPOINT: usize = 0;
+const TO_ENDPOINT: usize = 1;
+
 /// One direction of a metalink in the switch.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Direction {
@@ -157,14 +161,14 @@ async fn of_single_entries(session: &Session, keys: &[Key]) -> Result<Vec<(Table
     Ok(found)
 }
 
-/// The entry's metalink and direction: 0 for frames from the endpoint, 1 for frames to it.
+/// The entry's metalink and direction: [`FROM_ENDPOINT`] or [`TO_ENDPOINT`].
 fn metalink_of(entry: &TableEntry) -> Option<(Mli, usize)> {
     if entry.table_id == MetalinkRxTable::TABLE_ID {
         let read = KeyReader::new(MetalinkRxTable::NAME, entry, MetalinkRxTable::FIELDS).ok()?;
-        return Some((Mli(MetalinkRxTable::decode_key(&read).ok()?.mli.get()), 0));
+        return Some((Mli(MetalinkRxTable::decode_key(&read).ok()?.mli.get()), FROM_ENDPOINT));
     }
     let read = KeyReader::new(MetalinkTxTable::NAME, entry, MetalinkTxTable::FIELDS).ok()?;
-    Some((Mli(MetalinkTxTable::decode_key(&read).ok()?.mli.get()), 1))
+    Some((Mli(MetalinkTxTable::decode_key(&read).ok()?.mli.get()), TO_ENDPOINT))
 }
 
 /// Reads one direction of a metalink by its key; `None` if the switch does not have it.

@@ -98,6 +98,7 @@ pub(crate) async fn read(session: &Session, clock_us: impl Fn() -> u64) -> Resul
 /// The same for a switch whose time is unknown, so expired flows are among them.
 pub(crate) async fn read_all(session: &Session) -> Result<UsedCells, ReadError> {
     let any_time = Cell::unexpired(0);
+    // This window spans the whole range of the wrapping clock.
     read_within(session, Window { length: any_time.mask + 1, ..any_time }).await
 }
 

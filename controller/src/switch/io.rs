@@ -57,9 +57,12 @@ pub async fn read_back(session: &Session) -> Result<ReadBack, SessionError> {
 
 /// The same, for the tables and optional digests with these ids only: some switches fail to read those that their
 /// program lacks.
-pub(crate) async fn read_back_where(session: &Session, has: impl Fn(u32) -> bool) -> Result<ReadBack, SessionError> {
+pub(crate) async fn read_back_where(
+    session: &Session,
+    is_wanted: impl Fn(u32) -> bool,
+) -> Result<ReadBack, SessionError> {
     let mut read = ReadBack::default();
-    for table in TABLES.iter().filter(|table| has(table.id)) {
+    for table in TABLES.iter().filter(|table| is_wanted(table.id)) {
         if !is_metered(table.id) {
             session.for_each_table_entry(table.id, &mut |entry| add_entry(&mut read, entry)).await?;
             continue;
@@ -81,7 +84,7 @@ pub(crate) async fn read_back_where(session: &Session, has: impl Fn(u32) -> bool
             read.punt_rates.insert(reason, rate);
         }
     }
-    read.fixtures = static_entities::read(session, has(SuspicionDigest::ID)).await?;
+    read.fixtures = static_entities::read(session, is_wanted(SuspicionDigest::ID)).await?;
     Ok(read)
 }
 
@@ -293,7 +296,8 @@ impl MemberCounters {
     /// Programs of earlier releases count the packets of all groups of a server together.
     pub(crate) fn of(&self, group: GroupAddress, end: SocketAddrV4) -> Option<Counted> {
         let counted = |group| self.0.get(&MemberKey { dst: *end.ip(), dst_port: end.port(), group }).copied();
-        counted(Cell::group_number(group)).or_else(|| counted(0))
+        let all_groups = 0;
+        counted(Cell::group_number(group)).or_else(|| counted(all_groups))
     }
 }
 

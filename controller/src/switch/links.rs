@@ -45,7 +45,7 @@ impl PortsDown {
 }
 
 /// A text about the flows of the next hops for which `has_failed` holds; `None` if no route uses them.
-fn rerouted(
+fn describe_rerouting(
     site: &SiteConfig,
     reachability: Reachability<'_>,
     has_failed: impl Fn(&str, &NextHop) -> bool,
@@ -72,7 +72,7 @@ pub(crate) fn silent_next_hop(site: &SiteConfig, reachability: Reachability<'_>,
     let address = entry.map_or_else(String::new, |entry| format!(" ({})", entry.address));
     let silence = if entry.is_some_and(|entry| entry.mac.is_none()) { "has never answered" } else { "does not answer" };
     let text = format!("next hop {name}{address} {silence} ARP requests");
-    match rerouted(site, reachability, |other, _| other == name) {
+    match describe_rerouting(site, reachability, |other, _| other == name) {
         Some(flows) => format!("{text}: {flows}"),
         None => text,
     }
@@ -107,7 +107,7 @@ pub(crate) fn dead_uplinks(
         } else {
             format!("the switch has no port {number}, which is to be a WAN port")
         };
-        messages.push(match rerouted(site, reachability, |_, hop| hop.port == number) {
+        messages.push(match describe_rerouting(site, reachability, |_, hop| hop.port == number) {
             Some(flows) => format!("{fault}: {flows}"),
             None => fault,
         });

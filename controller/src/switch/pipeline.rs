@@ -153,7 +153,8 @@ impl Pipeline {
     /// The built-in program, with cells for the flows of this number of flow addresses. It is rounded up to a power of
     /// two, and limited to [`MAX_FLOW_ADDRESSES`].
     pub fn built_in_for(flow_addresses: u32) -> Result<Self, PipelineError> {
-        Self::built_in_with(flow_addresses, true)
+        let has_ipv6 = true;
+        Self::built_in_with(flow_addresses, has_ipv6)
     }
 
     /// As [`Self::built_in_for`]. Without IPv6, the registers for IPv6 clients get only one cell, to save memory.

@@ -26,18 +26,18 @@ pub(crate) async fn read(
     routers: &[(RegistrationKey, RouterIndex)],
 ) -> Result<(RouterCounters, usize), SessionError> {
     // A router has an entry in `router` for packets to it, and one in `return_source` for packets from it.
-    let mut owners = BTreeMap::new();
+    let mut router_of_entry = BTreeMap::new();
     for &(key, index) in routers {
         let source = ReturnSourceKey { src: *key.router.ip(), src_port: key.router.port(), protocol: key.protocol };
-        owners.insert(Key::from(source), key);
-        owners.insert(Key::from(RouterKey { router: dmux_tables::RouterIndex(index.0) }), key);
+        router_of_entry.insert(Key::from(source), key);
+        router_of_entry.insert(Key::from(RouterKey { router: dmux_tables::RouterIndex(index.0) }), key);
     }
-    let keys: Vec<Key> = owners.keys().copied().collect();
+    let keys: Vec<Key> = router_of_entry.keys().copied().collect();
 
     let mut counters = RouterCounters::new();
     let mut others = 0;
     for (entry, counted) in of_entries(session, &keys).await? {
-        match key_of(&entry).and_then(|key| owners.get_key_value(&key)) {
+        match key_of(&entry).and_then(|key| router_of_entry.get_key_value(&key)) {
             Some((Key::Router(_), router)) => counters.entry(*router).or_default().sent = counted.packets,
             Some((_, router)) => counters.entry(*router).or_default().returned = counted.packets,
             None => others += 1,

@@ -192,6 +192,8 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
             session.keep_meters_in(arrays.cells());
         }
         session.keep_alive();
+        // The operator API must not wait for a hanging switch. The users' tables do wait, so they get the plain
+        // session.
         self.session.send_replace(Some(session.fail_fast(READ_TIMEOUT).reading_after_load()));
         self.user_tables.set_session(Some(session.clone()));
 
@@ -239,7 +241,7 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
                 action = self.actions.recv() => {
                     let Some(action) = action else { return CONTROLLER_STOPS.into() };
                     if action.generation == generation {
-                        self.start(generation, session, action.action);
+                        self.spawn_action(generation, session, action.action);
                     }
                 }
                 changed = self.epoch.changed() => {
@@ -293,7 +295,7 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
     }
 
     /// Performs an action in a separate task, so that packets and arbitration updates are handled meanwhile.
-    fn start(&self, generation: u64, session: &Session, action: Action) {
+    fn spawn_action(&self, generation: u64, session: &Session, action: Action) {
         let session = session.clone();
         let inputs = self.inputs.clone();
         let pipeline = self.pipeline.clone();
@@ -301,7 +303,7 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
         let cpu_port = self.cpu_port;
         tokio::spawn(async move {
             let Some(event) = perform(&session, &pipeline, cpu_port, action).await else { return };
-            let event = SwitchEvent::Reconcile(with_user_tables(event, &user_tables).await);
+            let event = SwitchEvent::Reconcile(fill_user_tables_before(event, &user_tables).await);
             // The receiver is dropped only when the controller stops.
             let _ = inputs.send(SwitchInput { generation, event }.into()).await;
         });
@@ -320,9 +322,11 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
 /// Fills the users' tables before the reconciler hears that the switch has our program. Only then does it write dmux's
 /// entries, without which the switch forwards nothing. So a restarted switch has its access lists before its first
 /// packet.
-async fn with_user_tables(event: plan::Event, user_tables: &UserTables) -> plan::Event {
+async fn fill_user_tables_before(event: plan::Event, user_tables: &UserTables) -> plan::Event {
     match event {
+        // The switch already runs our program.
         plan::Event::Pipeline(Ok(true)) => plan::Event::Pipeline(user_tables.fill().await.map(|()| true)),
+        // Our program has just been loaded.
         plan::Event::PipelineSet(Ok(())) => plan::Event::PipelineSet(user_tables.fill().await),
         plan::Event::ReadBack(_) => {
             user_tables.request_audit();

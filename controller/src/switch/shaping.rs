@@ -54,19 +54,22 @@ pub(crate) async fn keep(
     store: Store<Replicated>,
     speeds: watch::Sender<Option<PortSpeeds>>,
 ) {
-    // The settings of the last attempt.
-    let mut written = BTreeMap::new();
+    let mut last_attempt = BTreeMap::new();
     let mut audit_at = Instant::now();
-    let mut retry_until = Instant::now() + AUDIT_INTERVAL;
+    let mut quick_retries_until = Instant::now() + AUDIT_INTERVAL;
     while let Ok(Some(session)) = sessions.wait_for(Option::is_some).await.map(|session| session.clone()) {
         let file = config.borrow().clone();
         let wanted = store.read(|replica| wanted_shapers(&file, replica));
-        if wanted != written || audit_at <= Instant::now() {
-            let is_set = reconcile(&session, &wanted, &speeds).await;
+        if wanted != last_attempt || audit_at <= Instant::now() {
+            let has_wanted_settings = reconcile(&session, &wanted, &speeds).await;
             // A switch that has just connected may have no program yet.
-            let pause = if !is_set && Instant::now() < retry_until { POLL_INTERVAL } else { AUDIT_INTERVAL };
+            let pause = if !has_wanted_settings && Instant::now() < quick_retries_until {
+                POLL_INTERVAL
+            } else {
+                AUDIT_INTERVAL
+            };
             audit_at = Instant::now() + pause;
-            written = wanted;
+            last_attempt = wanted;
         }
 
         let has_session_changed = tokio::time::timeout(POLL_INTERVAL, sessions.changed()).await.is_ok();
@@ -74,7 +77,7 @@ pub(crate) async fn keep(
             // The next session may be with a switch that has lost its settings.
             let _ = sessions.wait_for(Option::is_some).await;
             audit_at = Instant::now();
-            retry_until = audit_at + AUDIT_INTERVAL;
+            quick_retries_until = audit_at + AUDIT_INTERVAL;
         }
     }
 }
@@ -87,6 +90,7 @@ fn wanted_shapers(file: &ConfigFile, model: &Model) -> BTreeMap<u32, PortShaping
         let mut shaper = PortShaping::default();
         shaper.rate = line.rate.unwrap_or(INTERFACE_SPEED);
         shaper.reserves = reserves.of_queues;
+        // The reserve of this machine's kernel, which may share the line.
         shaper.idle_percent = reserves.of_kernel;
         shapers.insert(port.into(), shaper);
     }

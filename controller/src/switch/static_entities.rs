@@ -27,12 +27,12 @@ pub(crate) async fn read(
     has_suspicions: bool,
 ) -> Result<BTreeMap<FixtureKey, StaticEntity>, SessionError> {
     let mut fixtures = Vec::new();
-    for entity in session.read(vec![group(MulticastGroupEntry::default())]).await? {
+    for entity in session.read(vec![group_entity(MulticastGroupEntry::default())]).await? {
         if let Some(Kind::PacketReplicationEngineEntry(entry)) = entity.entity
             && let Some(Type::MulticastGroupEntry(group)) = entry.r#type
             && !USER_MULTICAST_GROUPS.contains(&group.multicast_group_id)
         {
-            fixtures.extend(read_group(&group));
+            fixtures.extend(decode_group(&group));
         }
     }
 
@@ -41,9 +41,9 @@ pub(crate) async fn read(
         digest_ids.push(SuspicionDigest::ID);
     }
     for digest_id in digest_ids {
-        // One at a time, because PI has no wildcard for digests.
+        // One at a time, because BMv2's P4Runtime server (PI) has no wildcard for digests.
         let configured = session.read_digest(digest_id).await?;
-        fixtures.extend(configured.map(|config| StaticEntity::Digest(digest_id, rate(config))));
+        fixtures.extend(configured.map(|config| StaticEntity::Digest(digest_id, decode_rate(config))));
     }
     Ok(fixtures.into_iter().map(|fixture| (fixture.key(), fixture)).collect())
 }
@@ -51,18 +51,18 @@ pub(crate) async fn read(
 /// The entity for an update.
 pub(crate) fn encode(fixture: &StaticEntity) -> Entity {
     match fixture {
-        StaticEntity::Group(id, ports) => group(MulticastGroupEntry {
+        StaticEntity::Group(id, ports) => group_entity(MulticastGroupEntry {
             multicast_group_id: id.0.into(),
             replicas: ports.iter().map(|&port| replica(port)).collect(),
             ..Default::default()
         }),
         StaticEntity::Digest(digest_id, rate) => {
-            Kind::DigestEntry(DigestEntry { digest_id: *digest_id, config: rate.map(config) }).into()
+            Kind::DigestEntry(DigestEntry { digest_id: *digest_id, config: rate.map(encode_rate) }).into()
         }
     }
 }
 
-fn group(entry: MulticastGroupEntry) -> Entity {
+fn group_entity(entry: MulticastGroupEntry) -> Entity {
     let r#type = Some(Type::MulticastGroupEntry(entry));
     Kind::PacketReplicationEngineEntry(PacketReplicationEngineEntry { r#type }).into()
 }
@@ -74,7 +74,7 @@ fn replica(port: PortId) -> Replica {
 }
 
 /// `None` for ids above 16 bits: no entry can refer to such a group.
-fn read_group(entry: &MulticastGroupEntry) -> Option<StaticEntity> {
+fn decode_group(entry: &MulticastGroupEntry) -> Option<StaticEntity> {
     let id = MulticastGroup(u16::try_from(entry.multicast_group_id).ok()?);
     // A group with a foreign or repeated replica is read as empty, so that it differs from every plan.
     let ports: Option<BTreeSet<_>> = entry.replicas.iter().map(port_of).collect();
@@ -95,7 +95,7 @@ fn port_of(replica: &Replica) -> Option<PortId> {
     PortId::from_bits(number)
 }
 
-fn config(rate: DigestRate) -> digest_entry::Config {
+fn encode_rate(rate: DigestRate) -> digest_entry::Config {
     let nanos = |time: Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
     digest_entry::Config {
         max_timeout_ns: nanos(rate.wait),
@@ -106,7 +106,7 @@ fn config(rate: DigestRate) -> digest_entry::Config {
 
 /// `None` for a configuration without a list size, which this controller never writes. Stratum reports a timeout for
 /// every digest of the program, whether it is enabled or not.
-fn rate(config: digest_entry::Config) -> Option<DigestRate> {
+fn decode_rate(config: digest_entry::Config) -> Option<DigestRate> {
     let time = |nanos| u64::try_from(nanos).ok().map(Duration::from_nanos);
     Some(DigestRate {
         list: u16::try_from(config.max_list_size).ok().filter(|&list| list > 0)?,
@@ -133,10 +133,10 @@ mod tests {
     fn groups_read_back_as_they_were_written() {
         let ours = StaticEntity::Group(MulticastGroup(7), [PortId::of::<3>(), PortId::of::<300>()].into());
         let entry = entry_of(encode(&ours));
-        assert_eq!(read_group(&entry), Some(ours.clone()));
+        assert_eq!(decode_group(&entry), Some(ours.clone()));
         let mut as_bytes = entry.clone();
         as_bytes.replicas[1].port_kind = Some(PortKind::Port(vec![1, 44]));
-        assert_eq!(read_group(&as_bytes), Some(ours));
+        assert_eq!(decode_group(&as_bytes), Some(ours));
     }
 
     #[test]
@@ -145,21 +145,21 @@ mod tests {
         let unlike = Some(StaticEntity::Group(MulticastGroup(7), BTreeSet::new()));
         let mut other = entry.clone();
         other.replicas[0].instance = 2;
-        assert_eq!(read_group(&other), unlike);
+        assert_eq!(decode_group(&other), unlike);
         let mut twice = entry.clone();
         twice.replicas.push(twice.replicas[0].clone());
-        assert_eq!(read_group(&twice), unlike);
+        assert_eq!(decode_group(&twice), unlike);
         let mut portless = entry.clone();
         portless.replicas[0].port_kind = None;
-        assert_eq!(read_group(&portless), unlike);
-        assert_eq!(read_group(&MulticastGroupEntry { multicast_group_id: 1 << 16, ..entry }), None);
+        assert_eq!(decode_group(&portless), unlike);
+        assert_eq!(decode_group(&MulticastGroupEntry { multicast_group_id: 1 << 16, ..entry }), None);
     }
 
     #[test]
     fn digest_configurations_round_trip() {
-        assert_eq!(rate(config(MAC_LEARNING_DIGESTS)), Some(MAC_LEARNING_DIGESTS));
+        assert_eq!(decode_rate(encode_rate(MAC_LEARNING_DIGESTS)), Some(MAC_LEARNING_DIGESTS));
         for max_list_size in [-1, 0] {
-            assert_eq!(rate(digest_entry::Config { max_list_size, ..config(MAC_LEARNING_DIGESTS) }), None);
+            assert_eq!(decode_rate(digest_entry::Config { max_list_size, ..encode_rate(MAC_LEARNING_DIGESTS) }), None);
         }
     }
 }

@@ -228,9 +228,9 @@ impl UserTables {
         let wanted = self.wanted().await;
         let had_faults = !self.outcome.borrow().faults.is_empty();
         // `fill` may have failed since the caller chose the extent.
-        let is_in_order = !self.outcome.borrow().is_incomplete();
+        let was_last_one_complete = !self.outcome.borrow().is_incomplete();
         let compared = match extent {
-            Extent::ChangesSince(before) if is_in_order => wanted.changes_since(before),
+            Extent::ChangesSince(before) if was_last_one_complete => wanted.changes_since(before),
             _ => wanted.clone(),
         };
 
@@ -239,7 +239,7 @@ impl UserTables {
             outcome.faults.insert(id.clone(), EntryFault::Unfit(error.clone()));
         }
         if !compared.targets().is_empty() {
-            outcome.error = self.write_all(&compared, &mut outcome.faults).await.err();
+            outcome.error = self.compare_and_write(&compared, &mut outcome.faults).await.err();
         }
 
         if !had_faults && let Some(fault) = outcome.faults.values().next() {
@@ -253,7 +253,11 @@ impl UserTables {
 
     /// Reads the switch, writes what differs, and reads it again to see what it has kept. Adds each entry that is still
     /// missing to `faults`.
-    async fn write_all(&self, wanted: &Wanted, faults: &mut BTreeMap<EntryId, EntryFault>) -> Result<(), SyncError> {
+    async fn compare_and_write(
+        &self,
+        wanted: &Wanted,
+        faults: &mut BTreeMap<EntryId, EntryFault>,
+    ) -> Result<(), SyncError> {
         let session = self.session.borrow().clone();
         let session = session.filter(|session| session.arbitration() == Arbitration::Primary);
         let session = session.ok_or(SyncError::Disconnected)?;
@@ -387,6 +391,7 @@ impl Refusals {
         let results = session.write(updates).await?;
         for (id, result) in ids.into_iter().zip(results) {
             let Err(refusal) = result else { continue };
+            // An update without the id of an entry is a removal.
             if let Some(id) = id {
                 self.of_entries.insert(id, refusal.to_string());
             } else {

@@ -73,7 +73,7 @@ impl EndpointAttachment {
         let handled = cx.store.read(|replica| self.endpoints.handle(now, replica, reason, port, frame));
         match handled {
             Ok(effects) => {
-                self.note_frame(now, reason, port, frame);
+                self.report_to_watch(now, reason, port, frame);
                 self.perform(cx, effects);
             }
             Err(why) => tracing::debug!(%why, %port, "an endpoint's frame is not answered"),
@@ -81,7 +81,7 @@ impl EndpointAttachment {
     }
 
     /// Tells the watch of a frame that was accepted.
-    fn note_frame(&mut self, now: Now, reason: PuntReason, port: PortId, frame: &[u8]) {
+    fn report_to_watch(&mut self, now: Now, reason: PuntReason, port: PortId, frame: &[u8]) {
         let Ok((Ethernet { src, .. }, _)) = Ethernet::parse(frame) else { return };
         let endpoint = Endpoint { port: port.get(), mac: src };
         if reason == PuntReason::Discovery {
@@ -105,7 +105,7 @@ impl EndpointAttachment {
             // A lease that yields its capacity to a long-term claim is not renewed, so no renewal can be expected.
             let renewable = replica.metalinks_of(cx.gateway()).filter(|metalink| !metalink.yields);
             let leases: BTreeMap<_, _> = renewable.map(|metalink| (metalink.endpoint, metalink)).collect();
-            let due = self.watch.round(now.mono, |endpoint| leases.contains_key(endpoint));
+            let due = self.watch.run_round(now.mono, |endpoint| leases.contains_key(endpoint));
             due.iter().filter_map(|endpoint| self.endpoints.reminder(now, leases.get(endpoint)?)).collect()
         });
         self.perform(cx, notices);
@@ -121,10 +121,10 @@ impl EndpointAttachment {
         outcome: Result<(u64, Reply), ProposalFailed>,
     ) {
         // A failed proposal has no log index to wait for.
-        let applied = outcome.as_ref().map_or(0, |(applied, _)| *applied);
+        let claim_index = outcome.as_ref().map_or(0, |(claim_index, _)| *claim_index);
         let outcome = outcome.map(|(_, reply)| reply);
         let effects = cx.store.read(|replica| self.endpoints.on_committed(now, replica, token, outcome));
-        self.perform_since(cx, applied, effects);
+        self.perform_with_claim_index(cx, claim_index, effects);
     }
 
     /// Handles the outcome of an endpoint's lease renewal.
@@ -145,7 +145,7 @@ impl EndpointAttachment {
                 let is_theirs = |metanet| owners.serves(owner, metanet);
                 match self.endpoints.on_decision(now, request, is_theirs, verdict) {
                     Ok(effects) => self.perform(cx, effects),
-                    Err(why) => self.owners.not_decided(owner, request, why),
+                    Err(why) => self.owners.report_unused_decision(owner, request, why),
                 }
             }
             OwnerMessage::Disconnected => self.owners.disconnect(owner),
@@ -154,7 +154,7 @@ impl EndpointAttachment {
 
     /// Notifies endpoints of metalinks that others have changed.
     pub fn replicated_changed(&mut self, cx: &mut Context, now: Now) {
-        self.provisioning.state_changed();
+        self.provisioning.mark_changed();
         let notices = cx.store.read(|replica| self.endpoints.replicated_changed(now, replica));
         self.perform(cx, notices);
     }
@@ -205,7 +205,7 @@ impl EndpointAttachment {
         let must_check_metalinks = self.provisioning.tick(cx, now.mono);
         if must_check_metalinks {
             revoke_loans(cx, self);
-            for (caller, outcome) in self.provisioning.answers(cx, now.mono) {
+            for (caller, outcome) in self.provisioning.take_answers(cx, now.mono) {
                 match caller {
                     Caller::Operator(reply) => answer(reply, outcome),
                     Caller::Endpoint(token) => {
@@ -222,16 +222,17 @@ impl EndpointAttachment {
     /// Performs effects that do not stem from a proposal, so that the replica has their metalinks already.
     fn perform(&mut self, cx: &mut Context, effects: Vec<Effect>) {
         if !effects.is_empty() {
-            let applied = cx.store.read(|replica| replica.applied());
-            self.perform_since(cx, applied, effects);
+            let claim_index = cx.store.read(|replica| replica.applied());
+            self.perform_with_claim_index(cx, claim_index, effects);
         }
     }
 
-    /// Performs effects. `applied` is the log index at which the metalinks to wait for were claimed.
-    fn perform_since(&mut self, cx: &mut Context, applied: u64, effects: Vec<Effect>) {
+    /// Performs effects. `claim_index` is the log index at which the metalinks to wait for were claimed.
+    fn perform_with_claim_index(&mut self, cx: &mut Context, claim_index: u64, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
                 Effect::Send(outgoing) => cx.send(&outgoing),
+                // The reply to an attachment waits until the switch accepts the endpoint's frames.
                 Effect::Welcome { endpoint, frame } => {
                     self.provisioning.queue_attach_reply(cx.clock.mono(), endpoint, frame);
                 }
@@ -245,9 +246,10 @@ impl EndpointAttachment {
                         self.on_renewal(cx, now, token, Err(why));
                     }
                 }
+                // The cluster has granted the metalink, and the answer waits until the switch has it.
                 Effect::Await { token, metalink } => {
                     let caller = Caller::Endpoint(token);
-                    self.provisioning.await_metalink(cx.clock.mono(), metalink, applied, caller);
+                    self.provisioning.await_metalink(cx.clock.mono(), metalink, claim_index, caller);
                 }
                 Effect::Ask(request) => self.owners.request_decision(&request),
                 Effect::Close(request, outcome) => self.owners.send_outcome(&request, &outcome),

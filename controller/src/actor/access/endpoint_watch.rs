@@ -107,7 +107,11 @@ impl EndpointWatch {
     }
 
     /// To be called once in each [`ROUND_INTERVAL`]. Returns the endpoints that get a notice now.
-    pub(super) fn round(&mut self, now: Duration, has_renewable_lease: impl Fn(&Endpoint) -> bool) -> Vec<Endpoint> {
+    pub(super) fn run_round(
+        &mut self,
+        now: Duration,
+        has_renewable_lease: impl Fn(&Endpoint) -> bool,
+    ) -> Vec<Endpoint> {
         self.series.retain(|_, series| now < series.last + SERIES_ENDS_AFTER);
         // An endpoint without a lease is kept for a while, because its request for one may still be under way.
         self.holders.retain(|endpoint, holder| has_renewable_lease(endpoint) || now < holder.heard_at + QUIET_FOR);
@@ -157,7 +161,7 @@ mod tests {
         let mut watch = EndpointWatch::default();
         watch.on_request(Duration::ZERO, ALICE, 0);
         for round in 1..=30 {
-            let has_notice = watch.round(ROUND_INTERVAL * round, |_| has_lease) == [ALICE];
+            let has_notice = watch.run_round(ROUND_INTERVAL * round, |_| has_lease) == [ALICE];
             act(&mut watch, round, has_notice);
         }
         watch

@@ -48,7 +48,7 @@ impl MetalinkLending {
             let metalinks = cx.store.read(|replica| self.lending.start_period(now.mono, replica));
             if metalinks.is_empty() {
                 // There is nothing to measure, but earlier loans may have ended.
-                self.apply(cx, attachment, now);
+                self.plan_loans(cx, attachment, now);
             } else {
                 let keys = metalinks.iter().flat_map(|mli| cx.planner.keys_of_metalink(*mli));
                 let counted_keys = keys.filter(|key| matches!(key, Key::MetalinkRx(_) | Key::MetalinkTx(_)));
@@ -84,7 +84,7 @@ impl MetalinkLending {
             tracing::debug!(%why, "the counters of metalinks cannot be read; loans stay unchanged");
         }
         cx.store.read(|replica| self.lending.end_period(now.mono, replica, counted.ok()));
-        self.apply(cx, attachment, now);
+        self.plan_loans(cx, attachment, now);
     }
 
     /// Revokes the loans whose raised rates the switch refuses. Otherwise it would seem to refuse the promised rate,
@@ -97,13 +97,14 @@ impl MetalinkLending {
                 "the switch refuses the raised rates of metalinks: their loans are revoked"
             );
             self.lending.refused(refused);
-            self.apply(cx, attachment, now);
+            self.plan_loans(cx, attachment, now);
         }
     }
 
     /// Plans the current loans and notifies the borrowers.
-    fn apply(&self, cx: &mut Context, attachment: &mut EndpointAttachment, now: Now) {
+    fn plan_loans(&self, cx: &mut Context, attachment: &mut EndpointAttachment, now: Now) {
         let loans = self.lending.loans().clone();
+        // While the plan shares the loans, any change of them makes a new allocation.
         let is_planned = Arc::ptr_eq(&loans, &cx.planner.local().loans);
         if is_planned {
             return;

@@ -33,6 +33,7 @@ impl MacLearning {
     /// Adopts a reloaded configuration of the ports and LANs. Returns all addresses that stay learned.
     pub fn set_site(&mut self, site: &SiteConfig) -> BTreeMap<LanMac, PortId> {
         self.table = self.table.for_site(site);
+        // The new table reports each address that it has taken over as a change.
         self.table.take_changes().into_iter().filter_map(|(station, port)| Some((station, port?))).collect()
     }
 
@@ -54,7 +55,7 @@ impl MacLearning {
     /// sessions.
     pub fn on_idle(&mut self, idle: &IdleTimeoutNotification) {
         for entry in idle.table_entry.iter().filter(|entry| entry.table_id == LanSourceTable::TABLE_ID) {
-            match source(entry) {
+            match source_key(entry) {
                 Ok(key) => self.table.age_out(key.port, key.vid, key.src),
                 Err(error) => tracing::debug!(%error, "an idle timeout notification cannot be decoded"),
             }
@@ -71,7 +72,7 @@ impl MacLearning {
 }
 
 /// The key of an entry of `lan_source`. The action may be missing in a notification.
-fn source(entry: &TableEntry) -> Result<LanSourceKey, DecodeError> {
+fn source_key(entry: &TableEntry) -> Result<LanSourceKey, DecodeError> {
     LanSourceTable::decode_key(&KeyReader::new(LanSourceTable::NAME, entry, LanSourceTable::FIELDS)?)
 }
 
@@ -87,8 +88,8 @@ mod tests {
         let src = MacAddr([2, 0, 0, 0, 0, 9]);
         let key = LanSourceKey { port: PortId::of::<3>(), vid: VlanId::new(200).unwrap(), src };
         let mut entry = TableEntry { idle_timeout_ns: 300_000_000_000, ..LanSourceTable::encode_key(&key) };
-        assert_eq!(source(&entry), Ok(key));
+        assert_eq!(source_key(&entry), Ok(key));
         entry.r#match.pop();
-        assert!(source(&entry).is_err());
+        assert!(source_key(&entry).is_err());
     }
 }

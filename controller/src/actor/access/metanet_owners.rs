@@ -70,7 +70,7 @@ impl MetanetOwners {
         tracing::info!(operator = id.0, metanets = metanets.len(), open = open.len(), "a metanet owner has connected");
         self.streams.insert(id, OwnerStream { metanets, to });
         for approval in open {
-            self.send(id, To::Request(request(approval)));
+            self.send(id, To::Request(to_connect_request(approval)));
         }
     }
 
@@ -86,7 +86,7 @@ impl MetanetOwners {
 
     /// Sends an endpoint's request to all owners of its metanet.
     pub(crate) fn request_decision(&mut self, approval: &ApprovalRequest) {
-        self.send_to_owners(approval, &To::Request(request(approval)));
+        self.send_to_owners(approval, &To::Request(to_connect_request(approval)));
     }
 
     /// Tells the same owners how the request has ended.
@@ -104,7 +104,12 @@ impl MetanetOwners {
     }
 
     /// Tells an owner why its decision has had no effect.
-    pub(crate) fn not_decided(&mut self, id: MetanetOwnerId, approval: ApprovalRequestId, why: DecisionError) {
+    pub(crate) fn report_unused_decision(
+        &mut self,
+        id: MetanetOwnerId,
+        approval: ApprovalRequestId,
+        why: DecisionError,
+    ) {
         let closed = v1::Closed { id: approval.0, state: "unknown".into(), text: why.to_string() };
         self.send(id, To::Closed(closed));
     }
@@ -128,7 +133,7 @@ impl MetanetOwners {
 }
 
 /// An endpoint's request as a message of the API.
-fn request(approval: &ApprovalRequest) -> v1::ConnectRequest {
+fn to_connect_request(approval: &ApprovalRequest) -> v1::ConnectRequest {
     let claim = &approval.claim;
     v1::ConnectRequest {
         id: approval.id.0,

@@ -61,7 +61,7 @@ pub(crate) struct Provisioning {
 
 impl Provisioning {
     /// Notes that the switch, the plan or the replicated state has changed.
-    pub fn state_changed(&mut self) {
+    pub fn mark_changed(&mut self) {
         self.is_dirty = true;
     }
 
@@ -82,7 +82,7 @@ impl Provisioning {
     }
 
     /// Sends the replies to endpoints whose entries have arrived. Returns whether the caller has to call
-    /// [`Self::answers`] and [`Self::roll_back`], because something has changed or a deadline has passed.
+    /// [`Self::take_answers`] and [`Self::roll_back`], because something has changed or a deadline has passed.
     pub fn tick(&mut self, cx: &mut Context, now: Duration) -> bool {
         let has_changed = std::mem::take(&mut self.is_dirty);
         if has_changed {
@@ -103,8 +103,8 @@ impl Provisioning {
         }
     }
 
-    /// The callers whose metalink the switch has, or will not have.
-    pub fn answers(&mut self, cx: &Context, now: Duration) -> Vec<(Caller, Result<(), NotProgrammed>)> {
+    /// Ends the wait of the callers whose metalink the switch has, or will not have, and returns them.
+    pub fn take_answers(&mut self, cx: &Context, now: Duration) -> Vec<(Caller, Result<(), NotProgrammed>)> {
         cx.store.read(|replica| self.programming.answers(now, replica, &cx.planner, &cx.reconciler))
     }
 

@@ -41,7 +41,7 @@ pub(crate) async fn record_capacity(
         changed.mark_unchanged();
         let file = config.borrow_and_update().clone();
         let reported = speeds.borrow_and_update().clone();
-        let command = store.read(|replica| correction(&file, reported.as_ref(), replica, wall.unix_ms()));
+        let command = store.read(|replica| due_command(&file, reported.as_ref(), replica, wall.unix_ms()));
 
         if let Some(command) = command {
             propose(&store, command, Duration::from_millis(file.timers.propose_ms)).await;
@@ -68,7 +68,7 @@ fn is_recorded(file: &ConfigFile, model: &Model) -> bool {
 }
 
 /// The command that brings the record up to date, if one is due. `speeds` is `None` until the switch has answered.
-fn correction(file: &ConfigFile, speeds: Option<&PortSpeeds>, model: &Model, at: u64) -> Option<Command> {
+fn due_command(file: &ConfigFile, speeds: Option<&PortSpeeds>, model: &Model, at: u64) -> Option<Command> {
     let gateway = file.gateway_id();
     // Clusters of earlier format versions do not know the command.
     if model.level() < Level::V27 || !model.is_held_by(gateway, file.node) {
@@ -106,10 +106,10 @@ fn wanted_capacity(file: &ConfigFile, speeds: Option<&PortSpeeds>, recorded: Opt
     capacity
 }
 
-async fn propose(store: &Store<Replicated>, command: Command, within: Duration) {
+async fn propose(store: &Store<Replicated>, command: Command, timeout: Duration) {
     let Command::SetUplinkCapacity { capacity, .. } = command else { return };
     let capacity = capacity.map_or_else(|| "unlimited".to_owned(), |capacity| Rate(capacity).to_string());
-    match store.propose_as::<Reply>(command, within).await {
+    match store.propose_as::<Reply>(command, timeout).await {
         Ok((_, Reply::Refused(why))) => tracing::debug!(%why, "the uplink's capacity is refused"),
         Ok(_) => tracing::info!(capacity, "the uplink's capacity for metalinks is recorded"),
         Err(why) => tracing::debug!(%why, "the uplink's capacity could not be recorded yet; retrying"),

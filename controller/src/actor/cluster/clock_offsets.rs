@@ -56,10 +56,14 @@ pub(crate) struct Reading {
 impl Reading {
     /// Reading of a clock that showed `unix_ms` at an unknown moment between the request and the response.
     fn of(unix_ms: u64, request: Duration, response: Duration) -> Self {
-        let half = response.saturating_sub(request) / 2;
+        let half_round_trip = response.saturating_sub(request) / 2;
         let signed = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
         let unix_ms = i64::try_from(unix_ms).unwrap_or(i64::MAX);
-        Self { at_start_ms: unix_ms.saturating_sub(signed(request + half)), uncertain_ms: signed(half) + 1 }
+        // The reading is dated to the middle of the round trip. The extra millisecond covers the rounding.
+        Self {
+            at_start_ms: unix_ms.saturating_sub(signed(request + half_round_trip)),
+            uncertain_ms: signed(half_round_trip) + 1,
+        }
     }
 
     fn offset_from(self, other: Self) -> i64 {

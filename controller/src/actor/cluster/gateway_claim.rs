@@ -103,8 +103,9 @@ pub(crate) async fn claim_gateway(
 
 /// Waits until the switch refuses the epoch `claimed` because it has accepted a later one. Returns the later one.
 async fn later_epoch(accepted_epoch: &mut watch::Receiver<u64>, claimed: u64) -> u64 {
-    let later = claimed..claimed.saturating_add(MAX_SKIPPED_EPOCHS);
-    let accepted = accepted_epoch.wait_for(|accepted| later.contains(accepted)).await.map(|accepted| *accepted);
+    let can_be_overtaken = claimed..claimed.saturating_add(MAX_SKIPPED_EPOCHS);
+    let accepted =
+        accepted_epoch.wait_for(|accepted| can_be_overtaken.contains(accepted)).await.map(|accepted| *accepted);
     match accepted {
         Ok(accepted) => accepted,
         // The session's task has ended.
@@ -142,7 +143,7 @@ impl Claimant {
             if changed.wait_for(|applied| *applied >= index).await.is_err() {
                 return;
             }
-            while self.owns() {
+            while self.owns_gateway_and_switch() {
                 tokio::select! {
                     applied = changed.changed() => if applied.is_err() {
                         return;
@@ -164,13 +165,14 @@ impl Claimant {
             claimed,
             "the switch has accepted a later epoch than the cluster has: claiming a higher one"
         );
-        while claimed <= accepted && self.owns() {
+        while claimed <= accepted && self.owns_gateway_and_switch() {
             let before = claimed;
             let missing = accepted - claimed + 1;
             let mut claims = JoinSet::new();
             for _ in 0..missing.min(MAX_CONCURRENT_CLAIMS) {
                 let store = self.store.clone();
                 let within = self.within;
+                // Each claim needs an id of its own, because a repeated id gets no new epoch.
                 let command = self.claim_command(random_u64());
                 claims.spawn(async move { store.propose_as::<Reply>(command, within).await });
             }
@@ -188,7 +190,7 @@ impl Claimant {
     }
 
     /// Whether this controller owns both the gateway and its switch.
-    fn owns(&self) -> bool {
+    fn owns_gateway_and_switch(&self) -> bool {
         let gateway = self.config.gateway_id();
         let node = self.config.node;
         self.store.read(|replica| {
@@ -222,7 +224,9 @@ impl Claimant {
     /// Logs what the operator must do, repeatedly, until no other node owns the gateway.
     async fn wait_for_ownership(&self) {
         let mut complain_at = Instant::now() + OWNERSHIP_ERROR_DELAY;
-        while let Ownership::OwnedByOther(taken) = self.ownership(false) {
+        // While it waits, this process does not take the gateway back as its earlier owner.
+        let has_owned = false;
+        while let Ownership::OwnedByOther(taken) = self.ownership(has_owned) {
             if Instant::now() >= complain_at {
                 tracing::error!("this controller has no gateway: {taken}");
                 complain_at += OWNERSHIP_ERROR_INTERVAL;
@@ -237,7 +241,7 @@ impl Claimant {
         tokio::time::sleep(WAIT_FOR_QUORUM).await;
         let owner = self.store.read(|replica| replica.owner(self.config.gateway_id()).copied());
         if let Some(owner) = owner
-            && self.owns()
+            && self.owns_gateway_and_switch()
             && epoch.borrow().is_none()
         {
             tracing::warn!(
@@ -250,20 +254,20 @@ impl Claimant {
     }
 
     /// Predicate that holds for nodes of the cluster, voters and learners.
-    fn membership(&self) -> impl Fn(NodeId) -> bool {
+    fn membership_test(&self) -> impl Fn(NodeId) -> bool {
         let status = self.store.status();
         move |node| status.voters.contains_key(&node) || status.learners.contains_key(&node)
     }
 
     fn ownership(&self, has_owned: bool) -> Ownership {
-        let is_member = self.membership();
+        let is_member = self.membership_test();
         self.store.read(|replica| ownership(replica, self.config.gateway_id(), self.config.node, has_owned, is_member))
     }
 
     /// The gateway of a lost node that this one has to take over, if the cluster has no gateway with the file's id.
     fn gateway_to_inherit(&self) -> Option<Gateway> {
         let config = &self.config;
-        let is_member = self.membership();
+        let is_member = self.membership_test();
         self.store.read(|replica| {
             if replica.gateway(config.gateway_id()).is_some() {
                 return None;
@@ -332,7 +336,7 @@ impl Claimant {
         let Some(Gateway { id, node: from, .. }) = self.gateway_to_inherit() else { return Ok(()) };
 
         if from != self.config.node {
-            let is_member = self.membership()(from);
+            let is_member = self.membership_test()(from);
             if is_member {
                 return Err(Failure::Other(format!("node {from} has not left the cluster yet")));
             }
@@ -358,7 +362,8 @@ impl Claimant {
     async fn put_first_config(&self) -> Result<(), Failure> {
         let wanted = self.config.dmux.to_cluster()?;
         let current = self.store.read(|replica| replica.config().clone());
-        if current.version == 0 {
+        let is_new_cluster = current.version == 0;
+        if is_new_cluster {
             self.propose(Command::PutConfig { at: self.wall.unix_ms(), config: wanted }).await?;
         } else if differs(wanted, &current) {
             tracing::warn!(

@@ -6,7 +6,7 @@
 //! | `gateway_ownership` | the rules for which node owns a gateway id |
 //! | `probing` | the actor's measurements of the round-trip times to other gateways |
 //! | `clock_offsets` | the task that keeps this controller's wall clock at the cluster's time |
-//! | `events` | events for `dmux watch` about nodes, drained gateways and peers |
+//! | `events` | events for `dmux watch` about nodes, drained gateways and other operators' clusters |
 
 pub(crate) mod clock_offsets;
 pub(crate) mod events;

@@ -7,7 +7,7 @@
 //! chooses a sample, and the gateway reports only its network coordinate, from which distances are estimated. *Watched*
 //! gateways are probed in any case, because this gateway's clients depend on them.
 //!
-//! A *peer* of the prober is any gateway that it probes. A *foreign* gateway belongs to another operator's cluster,
+//! A *foreign* gateway belongs to another operator's cluster,
 //! whose routers this cluster has imported. It is probed too, but its measurements are not reported.
 
 use std::collections::BTreeSet;
@@ -80,7 +80,7 @@ impl GatewayProbing {
         if probe.origin != cx.gateway() {
             return;
         }
-        let (peer, rtt) = match self.prober.reply(now, from, probe.sequence, stamps) {
+        let (gateway, rtt) = match self.prober.reply(now, from, probe.sequence, stamps) {
             Ok(sample) => sample,
             Err(error) => {
                 tracing::debug!(%error, "probe reply ignored");
@@ -90,16 +90,16 @@ impl GatewayProbing {
 
         cx.store.read(|replica| {
             // The coordinates of other clusters are not comparable.
-            if replica.foreign_gateway(peer).is_none() {
-                self.mapper.sample(now, peer, rtt, replica.coordinate(peer));
+            if replica.foreign_gateway(gateway).is_none() {
+                self.mapper.sample(now, gateway, rtt, replica.coordinate(gateway));
             }
         });
     }
 
     /// Sends due probes, and reports measurements to the cluster. Returns when to call again.
     pub fn tick(&mut self, cx: &mut Context, now: Duration) -> Option<Duration> {
-        // Missing answers are no fault of the peers while the switch lacks the gateway program, or drops frames.
-        let switch_answers = cx.frames.is_connected() && cx.frames.silent_since().is_none() && !cx.is_switch_overloaded;
+        // While the switch lacks the gateway program or drops frames, missing answers are no fault of the others.
+        let switch_answers = cx.switch.is_connected() && cx.switch.silent_since().is_none() && !cx.is_switch_overloaded;
         let can_send = switch_answers && cx.reconciler.has_pipeline();
         let (probes, due) = if can_send { self.prober.tick(now) } else { Default::default() };
         for probe in probes {
@@ -118,7 +118,8 @@ impl GatewayProbing {
             let command = Command::RecordCoordinate { at: cx.clock.unix_ms(), from: cx.gateway(), coordinate };
             cx.propose(command, |outcome| Input::CoordinatePublished { is_accepted: is_accepted(&outcome) });
         }
-        if self.mapper.is_active() {
+        let uses_coordinates = self.mapper.is_active();
+        if uses_coordinates {
             return;
         }
 
@@ -143,35 +144,37 @@ impl GatewayProbing {
         cx.watch_selection_dirty = false;
         self.next_watch_selection = now + WATCH_SELECTION_INTERVAL;
 
-        let proxies = cx.planner.proxies_in_use();
-        self.watched = selection::watched_with(cx.gateway(), cx.planner.selection(), proxies);
+        let gateways_of_groups = cx.planner.proxies_in_use();
+        self.watched = selection::watched_with(cx.gateway(), cx.planner.selection(), gateways_of_groups);
         self.watched.extend(self.lan_gateways.iter().filter(|other| **other != cx.gateway()));
-        self.select_peers(cx, now);
+        self.select_probed(cx, now);
         None
     }
 
     /// Selects the gateways to probe: all, or a sample if there are too many. Watched and foreign gateways are probed
     /// in addition. So are unreachable ones, because they would otherwise count as reachable again.
-    pub fn select_peers(&mut self, cx: &Context, now: Duration) {
-        let mut peers = cx.store.read(|replica| {
+    pub fn select_probed(&mut self, cx: &Context, now: Duration) {
+        let mut probed = cx.store.read(|replica| {
             let all: Vec<_> =
                 replica.gateways().map(|gateway| (gateway.id, replica.coordinate(gateway.id).copied())).collect();
-            let sample = self.mapper.neighbours(now, &all, replica.config().all_pairs_up_to.into());
+            let largest_small_cluster = replica.config().all_pairs_up_to.into();
+            let sample = self.mapper.neighbours(now, &all, largest_small_cluster);
             let unreachable = &cx.planner.local().unreachable;
 
-            let mut peers = Vec::new();
+            let mut probed = Vec::new();
             for gateway in replica.gateways() {
                 let id = gateway.id;
                 let is_wanted = sample.contains(&id) || self.watched.contains(&id) || unreachable.contains(&id);
                 if is_wanted && id != cx.gateway() {
-                    peers.push((id, gateway.unicast));
+                    probed.push((id, gateway.unicast));
                 }
             }
-            peers.extend(replica.probed_gateways(cx.config.gateway.address));
-            peers
+            let foreign = replica.probed_gateways(cx.config.gateway.address);
+            probed.extend(foreign);
+            probed
         });
-        peers.sort_unstable();
-        self.prober.set_peers(now, peers);
+        probed.sort_unstable();
+        self.prober.set_peers(now, probed);
         self.prober.watch(now, &self.watched);
     }
 }

@@ -34,8 +34,9 @@ impl FlowSweep {
         self.last_step = step;
 
         // A program without the table `second_chance` has no sweep either, and would count the packet as a drop.
-        let can_sweep = cx.sizes.contains_key(&SecondChanceTable::TABLE_ID) && cx.reconciler.is_fully_programmed();
-        if !can_sweep || !cx.state.read(|model| model.has_groups()) {
+        let can_sweep =
+            cx.table_sizes.contains_key(&SecondChanceTable::TABLE_ID) && cx.reconciler.is_fully_programmed();
+        if !can_sweep || !cx.known_state.read(|model| model.has_groups()) {
             return;
         }
         let addresses = cx.config.gateway.flow_addresses.unwrap_or(Ipv4Prefix::host(cx.config.gateway.address));

@@ -1,5 +1,5 @@
 //! Checks of the members (backend servers of anycast groups) that this gateway's clients reach through other gateways.
-//! `peer_exchange` calls it in each run of the actor.
+//! `count_exchange` calls it in each run of the actor.
 //!
 //! Usually the other gateway's controller checks its members and reports them. When that controller is *silent* (it
 //! answers neither calls nor polls), its switch may still forward, so this gateway has to find out by itself.
@@ -66,7 +66,13 @@ impl GatewayChecking {
     }
 
     /// Returns whether the reply belongs to these checks or queries.
-    pub fn on_reply(&mut self, cx: &Context, remote: &mut RemoteMembers, now: Duration, reply: CheckReply<'_>) -> bool {
+    pub fn on_reply(
+        &mut self,
+        cx: &Context,
+        remote_members: &mut RemoteMembers,
+        now: Duration,
+        reply: CheckReply<'_>,
+    ) -> bool {
         match reply {
             CheckReply::Accepted(nonce) => {
                 let is_answer = self.checks.on_answer(now, nonce);
@@ -83,7 +89,7 @@ impl GatewayChecking {
             }
             CheckReply::HasMember { gateway: address, group, nonce } if nonce == self.nonce => {
                 if let Some(gateway) = gateway_at(cx, address) {
-                    remote.on_member_found(group, gateway);
+                    remote_members.on_member_found(group, gateway);
                 }
                 true
             }
@@ -97,7 +103,7 @@ impl GatewayChecking {
     pub fn tick(
         &mut self,
         cx: &mut Context,
-        remote: &RemoteMembers,
+        remote_members: &RemoteMembers,
         has_controller: impl Fn(GatewayId) -> bool,
         now: Duration,
     ) -> Option<Duration> {
@@ -107,8 +113,8 @@ impl GatewayChecking {
         }
         if now >= self.next_round {
             self.next_round = now + ROUND_INTERVAL;
-            self.select_targets(cx, remote, now);
-            self.send_queries(cx, remote);
+            self.select_targets(cx, remote_members, now);
+            self.send_queries(cx, remote_members);
             self.check_tunnels(cx, has_controller, now);
         }
 
@@ -124,7 +130,7 @@ impl GatewayChecking {
 
     /// Chooses the pairs of a group and a gateway that are checked. Those of a gateway whose controller has fallen
     /// silent are checked at once, because it no longer reports the failures of its members.
-    fn select_targets(&mut self, cx: &Context, remote: &RemoteMembers, now: Duration) {
+    fn select_targets(&mut self, cx: &Context, remote_members: &RemoteMembers, now: Duration) {
         let local = cx.planner.local();
         let has_members = |&(group, gateway): &(GroupAddress, GatewayId)| {
             local.elsewhere.get(&group).is_some_and(|gateways| gateways.contains_key(&gateway))
@@ -132,7 +138,8 @@ impl GatewayChecking {
         // Failed targets have no clients, and are checked for their return.
         let failed = self.checks.failed().iter().copied().filter(has_members);
         // UDP groups are not checked, because only a member's own gateway knows a payload that the member answers.
-        let in_use = cx.planner.proxies_by_group().filter(|(group, _)| group.transport == Transport::Tcp);
+        let gateways_by_group = cx.planner.proxies_by_group();
+        let in_use = gateways_by_group.filter(|(group, _)| group.transport == Transport::Tcp);
         let targets: BTreeSet<_> = failed.chain(in_use).take(MAX_TARGETS).collect();
 
         let unused: Vec<_> = self.checks.targets().filter(|target| !targets.contains(target)).collect();
@@ -141,7 +148,8 @@ impl GatewayChecking {
         }
         for (group, gateway) in targets {
             self.checks.add(now + POLICY.routine, (group, gateway));
-            if remote.is_in_doubt(now, gateway) {
+            let has_missed_polls = remote_members.is_in_doubt(now, gateway);
+            if has_missed_polls {
                 self.checks.suspect(now, (group, gateway), Suspicion::Silence);
             }
         }
@@ -161,20 +169,22 @@ impl GatewayChecking {
     }
 
     /// Asks the switches of gateways with silent controllers for members of the groups that have no live one.
-    fn send_queries(&mut self, cx: &mut Context, remote: &RemoteMembers) {
+    fn send_queries(&mut self, cx: &mut Context, remote_members: &RemoteMembers) {
         let local = cx.planner.local();
-        let reachable = remote.unchecked().filter(|gateway| !local.unreachable.contains(gateway));
+        let with_silent_controller = remote_members.unchecked();
+        let reachable = with_silent_controller.filter(|gateway| !local.unreachable.contains(gateway));
         let tunnels: Vec<_> = reachable.filter_map(|gateway| tunnel_to(cx, gateway)).collect();
         if tunnels.is_empty() {
             return;
         }
 
-        let queries: Vec<_> = cx.state.read(|model| {
+        let queries: Vec<_> = cx.known_state.read(|model| {
             let groups = model.groups_from(Bound::Unbounded).map(|group| group.address);
             let unserved = groups.filter(|group| !has_live_member(local, group));
             let all = unserved.flat_map(|group| tunnels.iter().map(move |ends| (*ends, group)));
             all.skip(self.next_query).take(MAX_QUERIES).collect()
         });
+        // A short round has reached the end of the list, so the next one starts over.
         self.next_query = if queries.len() == MAX_QUERIES { self.next_query + MAX_QUERIES } else { 0 };
 
         for (ends, group) in queries {
@@ -187,6 +197,7 @@ impl GatewayChecking {
 
 /// Whether a group has a member that is not silent, here or at a reachable gateway.
 fn has_live_member(local: &LocalState, group: &GroupAddress) -> bool {
+    // A silent member has stopped renewing its lease. A gateway counts its silent members only if it has no others.
     let mut here = local.members.get(group).into_iter().flatten();
     let mut elsewhere = local.elsewhere.get(group).into_iter().flatten();
     here.any(|(_, share)| !share.silent)
@@ -204,10 +215,10 @@ fn send_check(cx: &mut Context, group: GroupAddress, gateway: GatewayId, nonce: 
 }
 
 fn gateway_at(cx: &Context, address: Ipv4Addr) -> Option<GatewayId> {
-    cx.state.read(|model| model.gateways().find(|gateway| gateway.unicast == address).map(|gateway| gateway.id))
+    cx.known_state.read(|model| model.gateways().find(|gateway| gateway.unicast == address).map(|gateway| gateway.id))
 }
 
 /// The addresses of this gateway and of another one.
 fn tunnel_to(cx: &Context, gateway: GatewayId) -> Option<[Ipv4Addr; 2]> {
-    cx.state.read(|model| Some([cx.config.gateway.address, model.gateway(gateway)?.unicast]))
+    cx.known_state.read(|model| Some([cx.config.gateway.address, model.gateway(gateway)?.unicast]))
 }

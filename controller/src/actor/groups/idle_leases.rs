@@ -68,7 +68,7 @@ impl IdleLeases {
     }
 
     /// Notes the lease that a request has got.
-    pub fn note(&mut self, request: &MemberRequest, is_idle: bool) {
+    pub fn note_lease(&mut self, request: &MemberRequest, is_idle: bool) {
         let key = (request.group, request.member);
         self.shortened.remove(&key);
         if is_idle {
@@ -100,12 +100,14 @@ impl IdleLeases {
 
         let ended = self.requests.values().filter(|request| !self.is_entitled(cx, members, checks, request));
         for request in ended.cloned().collect::<Vec<_>>() {
-            self.note(&request, false);
+            let is_idle = false;
+            self.note_lease(&request, is_idle);
             if members.get(request.group, request.member).is_none() {
                 continue;
             }
+            // Leases run on the registrar's clock, which stands still while this gateway can receive nothing.
             members.shorten_lease(registrar.listening_clock(now.mono), request.group, request.member);
-            checks.set_idle(now.mono, request.group, request.member, false);
+            checks.set_idle(now.mono, request.group, request.member, is_idle);
             self.shortened
                 .insert((request.group, request.member), Shortened { request, notices_left: NOTICE_REPETITIONS });
         }

@@ -38,7 +38,7 @@ enum State {
     /// The flows are being read, at most `until` that time.
     Reading {
         /// The flows, until the switch's clock is known and shows which of them have expired.
-        undated: Option<UsedCells>,
+        flows_read: Option<UsedCells>,
         until: Duration,
     },
     /// The members and gateways of the flows are on their way into the plan.
@@ -70,39 +70,41 @@ impl KeptFlows {
 
     /// Handles the first reading of the switch's entries.
     pub fn on_entries(&mut self, cx: &mut Context, now: Duration, has_groups: bool) {
-        let has_lost_groups = !has_groups && cx.state.read(|model| model.has_groups());
-        let without_flows =
+        let has_lost_groups = !has_groups && cx.known_state.read(|model| model.has_groups());
+        let state_without_flows =
             if has_lost_groups { State::AwaitingGateways { until: now + MAX_WAIT_FOR_GATEWAYS } } else { State::Ready };
-        let before = std::mem::replace(&mut self.state, without_flows);
+        let before = std::mem::replace(&mut self.state, state_without_flows);
         let State::StartingWithReader(reader) = before else { return };
 
-        let may_have_kept_flows = has_lost_groups && cx.has_flows;
+        let may_have_kept_flows = has_lost_groups && cx.switch_keeps_flows;
         let is_reader_alive = reader.send(may_have_kept_flows).is_ok();
         if is_reader_alive && may_have_kept_flows {
-            self.state = State::Reading { undated: None, until: now + READ_WITHIN };
-            cx.replan(|planner, model| planner.withhold_groups(model, true));
+            self.state = State::Reading { flows_read: None, until: now + READ_WITHIN };
+            let is_withheld = true;
+            cx.replan(|planner, model| planner.withhold_groups(model, is_withheld));
         }
     }
 
     /// Handles the switch's flows.
     pub fn on_flows(&mut self, flows: UsedCells) {
-        if let State::Reading { undated, .. } = &mut self.state {
-            *undated = Some(flows);
+        if let State::Reading { flows_read, .. } = &mut self.state {
+            *flows_read = Some(flows);
         }
     }
 
     /// Returns the members and gateways of the flows, once. The caller restores them before the next
     /// [`tick`](Self::tick).
     pub fn take_records(&mut self, cx: &Context, now: Duration) -> Option<KeptRecords> {
-        let State::Reading { undated, until } = &self.state else { return None };
-        let is_known = undated.as_ref().is_some_and(|flows| flows.cells.is_empty() || cx.switch_clock.is_some());
-        if !is_known && now < *until {
+        let State::Reading { flows_read, until } = &self.state else { return None };
+        let can_judge_expiry =
+            flows_read.as_ref().is_some_and(|flows| flows.cells.is_empty() || cx.switch_clock.is_some());
+        if !can_judge_expiry && now < *until {
             return None;
         }
 
         let clock_us = cx.switch_clock.map(|clock| clock.now_us());
-        let records = match undated {
-            Some(flows) => cx.state.read(|model| flows.records(model, clock_us)),
+        let records = match flows_read {
+            Some(flows) => cx.known_state.read(|model| flows.records(model, clock_us)),
             None => KeptRecords::default(),
         };
         if !records.members.is_empty() {
@@ -141,7 +143,8 @@ impl KeptFlows {
     pub fn tick(&mut self, cx: &mut Context, has_heard_gateways: bool, now: Duration) {
         match self.state {
             State::Restored => {
-                cx.replan(|planner, model| planner.withhold_groups(model, false));
+                let is_withheld = false;
+                cx.replan(|planner, model| planner.withhold_groups(model, is_withheld));
                 self.state = State::AwaitingGateways { until: now + MAX_WAIT_FOR_GATEWAYS };
             }
             State::AwaitingGateways { until } if has_heard_gateways || now >= until => self.state = State::Ready,

@@ -57,8 +57,8 @@ impl ServerPath {
     /// The frame of a TCP check.
     fn syn(self, cx: &Context, nonce: u32) -> Result<Outgoing, WireError> {
         match self.direct {
-            None => frames::syn(source(cx), self.server, nonce, None),
-            Some(SocketAddr::V4(group)) => frames::syn(source(cx), group, nonce, Some(*self.server.ip())),
+            None => frames::syn(check_source(cx), self.server, nonce, None),
+            Some(SocketAddr::V4(group)) => frames::syn(check_source(cx), group, nonce, Some(*self.server.ip())),
             Some(SocketAddr::V6(group)) => self.ipv6_tunnel(cx).syn(group, nonce),
         }
     }
@@ -66,8 +66,8 @@ impl ServerPath {
     /// The frame that ends the half-open connection of the check with this nonce.
     fn reset(self, cx: &Context, nonce: u32) -> Result<Outgoing, WireError> {
         match self.direct {
-            None => frames::reset(source(cx), self.server, nonce, None),
-            Some(SocketAddr::V4(group)) => frames::reset(source(cx), group, nonce, Some(*self.server.ip())),
+            None => frames::reset(check_source(cx), self.server, nonce, None),
+            Some(SocketAddr::V4(group)) => frames::reset(check_source(cx), group, nonce, Some(*self.server.ip())),
             Some(SocketAddr::V6(group)) => self.ipv6_tunnel(cx).reset(group, nonce),
         }
     }
@@ -178,7 +178,7 @@ impl MemberChecking {
         if cx.clock.mono() < since + REPORT_AFTER {
             return None;
         }
-        Some(FailedChecks { from: source(cx), is_refused: failure == Failure::Refused })
+        Some(FailedChecks { from: check_source(cx), is_refused: failure == Failure::Refused })
     }
 
     /// Handles the switch's suspicions: members that leave their clients unanswered, or for which an ICMP error has
@@ -227,6 +227,7 @@ impl MemberChecking {
                 }
                 self.reset(cx, frame, path);
             }
+            // These come from a switch, not from a member.
             CheckReply::HasMember { .. } | CheckReply::Swept => {}
         }
     }
@@ -284,7 +285,7 @@ impl MemberChecking {
     fn send_check(&self, cx: &mut Context, path: ServerPath, nonce: u32) {
         let Some(checked) = self.servers.get(&path) else { return };
         let frame = match path.transport {
-            Transport::Udp => frames::question(source(cx), path.server, &checked.question),
+            Transport::Udp => frames::question(check_source(cx), path.server, &checked.question),
             Transport::Tcp => {
                 // Linux answers the SYNs for a half-open connection only twice a second. So after one lost answer or
                 // reset, a whole series could stay without an answer.
@@ -306,7 +307,7 @@ impl MemberChecking {
 /// Sends an IPv4 frame through the tunnel of a direct member. Other paths get nothing.
 fn send_through_tunnel(cx: &mut Context, path: ServerPath, outgoing: &Outgoing) {
     if let Some(SocketAddr::V4(_)) = path.direct
-        && let Ok(tunnelled) = arp_icmp::encapsulate(&outgoing.frame, source(cx), *path.server.ip())
+        && let Ok(tunnelled) = arp_icmp::encapsulate(&outgoing.frame, check_source(cx), *path.server.ip())
     {
         cx.send(&tunnelled);
     }
@@ -334,10 +335,11 @@ fn paths_to(
     if !twin::HIDDEN.contains(*group.address.ip()) {
         paths.push(ServerPath { direct: Some(group.address.into()), ..translated });
     }
-    // A joined machine's tunnel carries both families, and its server need not listen on IPv6.
+    // The tunnel of a machine that has joined by a token carries both families, and its server need not listen on IPv6.
+    let is_joined_machine = INNER_PREFIX.contains(*server.ip());
     if cx.checks_over_ipv6
-        && !INNER_PREFIX.contains(*server.ip())
-        && let Some(address) = cx.state.read(|model| Ipv6View(model).address_of(*group.address.ip()))
+        && !is_joined_machine
+        && let Some(address) = cx.known_state.read(|model| Ipv6View(model).address_of(*group.address.ip()))
     {
         let address = SocketAddrV6::new(address, group.address.port(), 0, 0);
         paths.push(ServerPath { direct: Some(address.into()), ..translated });
@@ -346,7 +348,7 @@ fn paths_to(
 }
 
 /// The address from which checks come.
-fn source(cx: &Context) -> Ipv4Addr {
+fn check_source(cx: &Context) -> Ipv4Addr {
     cx.planner.local().check_source(cx.config.gateway.address)
 }
 

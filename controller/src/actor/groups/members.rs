@@ -15,8 +15,8 @@
 //! this gateway ends no lease.
 //!
 //! A member whose lease has run out is *silent*, and one that fails this gateway's checks is *unreachable*. To *plan* a
-//! change is to put it into the entries that the switch should have. `peers` are the other gateways of this cluster,
-//! which need the numbers of members here.
+//! change is to put it into the entries that the switch should have. `count_exchange` tells the other gateways of this
+//! cluster the numbers of members here.
 
 mod requests;
 
@@ -27,12 +27,12 @@ use std::time::Duration;
 
 use dmux_mechanisms::RateLimiter;
 
+use super::count_exchange::CountExchange;
 use super::flow_sweep::FlowSweep;
 use super::idle_leases::IdleLeases;
 use super::kept_flows::KeptFlows;
 use super::member_checks::MemberChecking;
 use super::membership::MemberNames;
-use super::peer_exchange::PeerExchange;
 use crate::actor::clock::earliest;
 use crate::actor::context::Context;
 use crate::groups::{MemberChange, MemberState, MemberStatus, Members};
@@ -49,7 +49,9 @@ use crate::registration::Registrar;
 
 /// Time after a restart in which members stay unreachable as they were, because the new checks have no result yet.
 const TIME_FOR_FIRST_CHECKS: Duration = Duration::from_secs(6);
+/// Interval of the frames that fetch the switch's clock while it is unknown.
 const CLOCK_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Changed members are planned once in `PLAN_SPACING` on average; a token bucket of `PLAN_BURST` allows bursts. Each
 /// plan costs calls and a write at every gateway. A plan for each single change would delay renewals, whose members
 /// would fall silent and cause yet more plans.
@@ -77,12 +79,12 @@ pub(crate) struct AnycastGroups {
     /// The last count of the switch's flows; `None` if the switch does not show them.
     flows: Option<Arc<FlowCounts>>,
     /// The members that had moved at that count.
-    moved: BTreeSet<(GroupAddress, SocketAddrV4)>,
+    moved_at_last_count: BTreeSet<(GroupAddress, SocketAddrV4)>,
     sweep: FlowSweep,
     /// Limits the log lines about members.
     log: ChangeLog,
     /// Limits how often changed members are planned.
-    plans: RateLimiter,
+    plan_limiter: RateLimiter,
     statistics: Statistics,
 }
 
@@ -95,7 +97,7 @@ impl AnycastGroups {
         self.grants = MemberGrants::default();
         self.grants_followed = None;
         // The first plan for the switch has to be complete.
-        self.plans = RateLimiter::default();
+        self.plan_limiter = RateLimiter::default();
     }
 
     /// Removes a member whose certificate is no longer trusted.
@@ -118,7 +120,7 @@ impl AnycastGroups {
     /// Removes the moved members that have no flows left. That takes two counts of the flows, because the first count
     /// after a move may lack the member's newest flows.
     fn remove_moved(&mut self, model: &Model) {
-        let moved_at_last_count = std::mem::take(&mut self.moved);
+        let moved_at_last_count = std::mem::take(&mut self.moved_at_last_count);
         let has_moved_members = self.members.statuses().any(|(.., status)| status.state == MemberState::Moved);
         if !has_moved_members {
             return;
@@ -130,7 +132,7 @@ impl AnycastGroups {
             if has_no_flows && moved_at_last_count.contains(&(group, member)) {
                 self.members.leave(group, member);
             } else {
-                self.moved.insert((group, member));
+                self.moved_at_last_count.insert((group, member));
             }
         }
     }
@@ -155,12 +157,12 @@ impl AnycastGroups {
         &mut self,
         cx: &mut Context,
         registrar: &Registrar,
-        peers: &mut PeerExchange,
+        count_exchange: &mut CountExchange,
         now: Duration,
     ) -> Option<Duration> {
-        cx.state.read(|model| self.follow_settings(model));
-        cx.state.read(|model| self.follow_grants(model));
-        self.restore_kept_flows(cx, registrar.listening_clock(now), peers, now);
+        cx.known_state.read(|model| self.follow_settings(model));
+        cx.known_state.read(|model| self.follow_grants(model));
+        self.restore_kept_flows(cx, registrar.listening_clock(now), count_exchange, now);
         self.idle_leases.review(cx, registrar, &mut self.members, &mut self.checks);
 
         let next_expiry = self.members.tick(registrar.listening_clock(now));
@@ -171,37 +173,48 @@ impl AnycastGroups {
         self.request_clock(cx, now);
         self.sweep.tick(cx);
         if self.statistics.due().is_some_and(|due| due <= now) {
-            let members = cx.state.read(|model| self.list(model));
+            let members = cx.known_state.read(|model| self.list(model));
             self.statistics.update(now, &members, self.flows.as_deref());
         }
 
-        let plan_due = self.plan_changes(cx, peers, now);
-        self.kept_flows.tick(cx, peers.has_heard_all(now), now);
+        let plan_due = self.plan_changes(cx, count_exchange, now);
+        self.kept_flows.tick(cx, count_exchange.has_heard_all(now), now);
         earliest([expiry_due, checks_due, plan_due, self.log.due(), self.statistics.due(), self.kept_flows.deadline()])
     }
 
     /// Restores the members and gateways of the flows that a restarted switch has kept, once those are known.
-    fn restore_kept_flows(&mut self, cx: &Context, listening: Duration, peers: &mut PeerExchange, now: Duration) {
+    fn restore_kept_flows(
+        &mut self,
+        cx: &Context,
+        listening: Duration,
+        count_exchange: &mut CountExchange,
+        now: Duration,
+    ) {
         let Some(kept) = self.kept_flows.take_records(cx, now) else { return };
         self.adopt(listening, kept.members.iter());
         // The members' machines may have lost their grants meanwhile.
-        cx.state.read(|model| self.follow_grants(model));
-        peers.adopt(cx, kept.gateways.iter());
+        cx.known_state.read(|model| self.follow_grants(model));
+        count_exchange.adopt(cx, kept.gateways.iter());
     }
 
     /// Plans the changes that are due. Returns the time of the next call.
-    fn plan_changes(&mut self, cx: &mut Context, peers: &mut PeerExchange, now: Duration) -> Option<Duration> {
-        let allowed_at = self.plans.available_at(PLAN_BURST);
+    fn plan_changes(
+        &mut self,
+        cx: &mut Context,
+        count_exchange: &mut CountExchange,
+        now: Duration,
+    ) -> Option<Duration> {
+        let allowed_at = self.plan_limiter.available_at(PLAN_BURST);
         if now < allowed_at {
             return Some(allowed_at);
         }
 
         let changes = self.members.changes_due(now);
         if !changes.is_empty() {
-            self.plans.spend(now, PLAN_SPACING);
+            self.plan_limiter.spend(now, PLAN_SPACING);
             for (group, shares) in &changes {
                 let flags = self.members.flags(*group);
-                peers.report_member_count(now, *group, self.members.reported_count(*group, shares, &flags));
+                count_exchange.report_member_count(now, *group, self.members.reported_count(*group, shares, &flags));
                 cx.planner.set_member_flags(*group, flags);
             }
             cx.replan(|planner, model| planner.update_members(model, changes));
@@ -217,6 +230,7 @@ impl AnycastGroups {
         let is_needed = cx.switch_clock.is_none() && has_use;
         if is_needed && now >= self.next_clock_request && cx.reconciler.is_fully_programmed() {
             self.next_clock_request = now + CLOCK_REQUEST_INTERVAL;
+            // Only the time stamp of the returned frame matters, so any nonce will do.
             cx.send_self_test(0);
         }
     }
@@ -258,7 +272,8 @@ impl AnycastGroups {
             return;
         }
         self.grants_followed = Some(model.applied());
-        if !self.grants.follow(model) {
+        let have_grants_changed = self.grants.follow(model);
+        if !have_grants_changed {
             return;
         }
 
@@ -334,9 +349,11 @@ fn flows_of(
     redirected_from: Option<&BTreeSet<GroupAddress>>,
 ) -> MemberFlows {
     let mut flows = MemberFlows::default();
+    // An operator has ended the flows of a closed member.
     if status.is_closed {
         return flows;
     }
+    // An end is an address and port by which the switch knows the member.
     for end in status.share.ends(group, member) {
         flows += counts.of(group, end);
         for other_group in redirected_from.into_iter().flatten() {

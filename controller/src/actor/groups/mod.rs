@@ -10,9 +10,10 @@
 //! | `idle_leases` | long leases for a group's only server |
 //! | `member_checks` | checks of those members |
 //! | `kept_flows`, `flow_sweep` | flows that have outlasted a restart; the clearing of expired ones |
-//! | `peer_exchange` | the numbers of members at other gateways |
+//! | `count_exchange` | the numbers of members at other gateways |
 //! | `gateway_checks`, `tunnel_checks` | checks of those members, and of the tunnels to them |
 
+pub(crate) mod count_exchange;
 mod flow_sweep;
 mod gateway_checks;
 mod idle_leases;
@@ -20,7 +21,6 @@ mod kept_flows;
 pub(crate) mod member_checks;
 pub(crate) mod members;
 pub(crate) mod membership;
-pub(crate) mod peer_exchange;
 pub(crate) mod tunnel_checks;
 
 use super::context::Context;
@@ -31,8 +31,9 @@ use crate::internal::census::EndedFlow;
 pub(super) fn notify_ends_of_cleared_flows(cx: &mut Context, flows: &[EndedFlow]) {
     let gateway = &cx.config.gateway;
     let flow_address = gateway.flow_addresses.map_or(gateway.address, |addresses| addresses.address());
-    let prods: Vec<_> = cx.state.read(|model| flows.iter().flat_map(|flow| flow.prods(model, flow_address)).collect());
-    for prod in &prods {
-        cx.send(prod);
+    let segments: Vec<_> =
+        cx.known_state.read(|model| flows.iter().flat_map(|flow| flow.prods(model, flow_address)).collect());
+    for segment in &segments {
+        cx.send(segment);
     }
 }

@@ -26,8 +26,10 @@ use crate::switch::packets;
 /// Each tunnel that a group's clients take, or would take after a failure, with that group.
 pub(crate) fn uses<'a>(cx: &'a Context, model: &'a Model) -> impl Iterator<Item = (Tunnel, GroupAddress)> + 'a {
     let gets_ipv6 = cx.planner.ipv6().is_some_and(|(_, routes)| !routes.is_empty());
-    cx.planner.proxies_by_group().flat_map(move |(group, to)| {
-        // The other IPv6 address is that of the public ports, whose servers join at every gateway.
+    let gateways_by_group = cx.planner.proxies_by_group();
+    gateways_by_group.flat_map(move |(group, to)| {
+        // Only the IPv6 addresses that operators have given to groups count. That of the public ports needs no tunnel,
+        // because their servers join at every gateway.
         let has_ipv6 = gets_ipv6 && Ipv6View(model).given().contains_key(group.address.ip());
         // A group with only an IPv6 address has a reserved IPv4 one inside dmux.
         let has_ipv4 = !twin::HIDDEN.contains(*group.address.ip());
@@ -44,7 +46,7 @@ pub(crate) fn checkable(cx: &Context) -> BTreeMap<Tunnel, GroupAddress> {
         return tunnels;
     }
 
-    cx.state.read(|model| {
+    cx.known_state.read(|model| {
         for (tunnel, group) in uses(cx, model) {
             // A datagram would begin a flow that nothing ends, so a drained member would never get rid of its flows.
             let is_harmless = tunnel.carries == Encapsulation::Ipv4 || group.transport == Transport::Tcp;
@@ -66,11 +68,11 @@ pub(super) fn send(cx: &mut Context, check: TunnelCheck) {
 /// `None` if the gateway or the group's address has just been removed.
 fn frames_of(cx: &Context, TunnelCheck { tunnel, group, nonce }: TunnelCheck) -> Option<Vec<Outgoing>> {
     let own = cx.config.gateway.address;
-    let other = cx.state.read(|model| Some(model.gateway(tunnel.to)?.unicast))?;
+    let other = cx.known_state.read(|model| Some(model.gateway(tunnel.to)?.unicast))?;
     match tunnel.carries {
         Encapsulation::Ipv4 => Some(vec![frames::query([own, other], group, nonce).ok()?]),
         Encapsulation::Ipv6 => {
-            let address = cx.state.read(|model| Ipv6View(model).address_of(*group.address.ip()))?;
+            let address = cx.known_state.read(|model| Ipv6View(model).address_of(*group.address.ip()))?;
             let group = SocketAddrV6::new(address, group.address.port(), 0, 0);
             Some(ExpiringSyn { from: own, nonce }.frames(other, group).ok()?.into())
         }
@@ -82,7 +84,7 @@ pub(crate) fn acknowledge(cx: &mut Context, frame: &[u8]) -> bool {
     let Some(packet) = icmpv6::packet(frame).filter(|packet| ExpiringSyn::is_part(packet)) else { return false };
 
     let own = cx.config.gateway.address;
-    let is_gateway = |address| cx.state.read(|model| model.gateways().any(|gateway| gateway.unicast == address));
+    let is_gateway = |address| cx.known_state.read(|model| model.gateways().any(|gateway| gateway.unicast == address));
     if let Some(answer) = acknowledgement(packet, own, is_gateway) {
         cx.send(&answer);
     }

@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::actor::clock::earliest;
 use crate::actor::context::Context;
-use crate::actor::inbox::{Input, PeerReply, answer};
+use crate::actor::inbox::{ControllerReply, Input, answer};
 use crate::internal::messages;
 use crate::internal::model::{Model, NodeId, RegistrationKey};
 use crate::internal::path_checks::rounds::Rounds;
@@ -142,7 +142,7 @@ impl RouterChecking {
             && datagram.shim.kind == ShimKind::Control
         {
             if let Ok((nonce, Kind::Check(_))) = control::decode(datagram.payload)
-                && let Some(key) = self.with_nonce(nonce)
+                && let Some(key) = self.router_checked_with(nonce)
             {
                 self.series.on_refusal(now, key);
             }
@@ -189,7 +189,7 @@ impl RouterChecking {
         earliest([next, self.next_reading, next_round])
     }
 
-    fn with_nonce(&self, nonce: u64) -> Option<RegistrationKey> {
+    fn router_checked_with(&self, nonce: u64) -> Option<RegistrationKey> {
         self.series.with_nonce(nonce.try_into().ok()?)
     }
 
@@ -204,7 +204,7 @@ impl RouterChecking {
 
     fn needs_series(&self, cx: &Context, key: &RegistrationKey) -> bool {
         if self.series.failed().contains(key) {
-            cx.state.read(|model| model.registration(key).is_some())
+            cx.known_state.read(|model| model.registration(key).is_some())
         } else {
             self.in_use.contains(key)
         }
@@ -220,7 +220,7 @@ impl RouterChecking {
         };
 
         let routers: Vec<_> = cx
-            .state
+            .known_state
             .read(|model| self.in_use.iter().filter_map(|key| Some((*key, model.registration(key)?.router))).collect());
         let inputs = cx.inputs.clone();
         self.next_reading = None;
@@ -237,13 +237,14 @@ impl RouterChecking {
     /// Sends the checks of the current round, or begins the next one. Returns when to call again.
     fn tick_rounds(&mut self, cx: &mut Context, registrar: &Registrar, now: Duration) -> Option<Duration> {
         // While this gateway receives nothing, missing answers say nothing about the routers.
+        // The total length of the outages is unknown during one.
         let has_outage = registrar.total_outage().is_none();
-        if has_outage || cx.frames.silent_since().is_some() {
+        if has_outage || cx.switch.silent_since().is_some() {
             self.rounds.pause();
             return None;
         }
 
-        let interval = Duration::from_millis(cx.state.read(|model| model.config().timers.keepalive_ms).into());
+        let interval = Duration::from_millis(cx.known_state.read(|model| model.config().timers.keepalive_ms).into());
         if self.rounds.is_round_over(now) {
             self.begin_round(cx, registrar, now, interval);
         }
@@ -261,11 +262,12 @@ impl RouterChecking {
             self.in_use = routers_in_use(cx);
         }
 
-        let in_doubt = cx.state.read(|model| {
+        let in_doubt = cx.known_state.read(|model| {
             // Failed routers have no clients, and are checked for their return.
             let used_or_failed = self.in_use.iter().chain(self.rounds.failed());
             let elsewhere = used_or_failed.filter(|key| other_gateway_of(model, key, cx.gateway()).is_some());
             let mut routers: BTreeSet<_> = elsewhere.copied().collect();
+            // This gateway's own routers are checked only when their keepalives are missing.
             routers.extend(registrar.silent());
             routers.extend(registrar.unheard(now, model).take(MAX_UNHEARD));
             self.rounds.begin_round(&routers, random_u64);
@@ -329,11 +331,11 @@ pub(crate) fn answer_unheard(
     registrar: &Registrar,
     now: Duration,
     mut in_doubt: Vec<RegistrationKey>,
-    reply: PeerReply,
+    reply: ControllerReply,
 ) {
     in_doubt.retain(|key| registrar.answers_checks(key));
     let unheard = cx
-        .state
+        .known_state
         .read(|model| messages::encode_unheard(registrar.unheard(now, model).take(MAX_UNHEARD).chain(in_doubt)));
     answer(reply, Ok(unheard));
 }
@@ -351,6 +353,7 @@ pub(crate) fn routers_of(chosen: &SelectionState) -> BTreeSet<RegistrationKey> {
             routers.extend(chosen.owners[side.number()].buckets().iter().flatten());
         }
     }
+    // Draining routers keep their present clients.
     routers.extend(chosen.leaving.values());
     routers
 }

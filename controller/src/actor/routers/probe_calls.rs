@@ -43,41 +43,37 @@ pub(crate) struct Probes {
 #[derive(Debug, Default)]
 struct PendingProbes {
     /// The port that was reserved last, as an offset from [`FIRST_PORT`].
-    last: u16,
+    last_offset: u16,
     /// The receiver gets the result and the time of its arrival.
     by_port: BTreeMap<u16, oneshot::Sender<(ProbeResult, Instant)>>,
 }
 
 impl Probes {
     /// Delivers the result of the probe from `port`, if it is still pending.
-    pub(crate) fn deliver(&self, port: u16, heard: ProbeResult) {
-        let waiter = self.lock().by_port.remove(&port);
+    pub(crate) fn deliver(&self, port: u16, result: ProbeResult) {
+        let waiter = self.waiting.lock().by_port.remove(&port);
         if let Some(waiter) = waiter {
             // The receiver may have been dropped.
-            let _ = waiter.send((heard, Instant::now()));
+            let _ = waiter.send((result, Instant::now()));
         }
     }
 
     /// Reserves a port, the least recently used first, and returns it with the receiver of the result. `None` when all
     /// are in use.
     pub(crate) fn reserve_port(&self) -> Option<(u16, oneshot::Receiver<(ProbeResult, Instant)>)> {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         // Cancelled probes have left their ports behind.
         waiting.by_port.retain(|_, waiter| !waiter.is_closed());
 
         // The ports are used in turn, so that a late answer to one call does not reach the next.
-        let after = waiting.last;
+        let after = waiting.last_offset;
         let port = (1..=MAX_PROBES)
             .map(|step| FIRST_PORT + (after + step) % MAX_PROBES)
             .find(|port| !waiting.by_port.contains_key(port))?;
-        waiting.last = port - FIRST_PORT;
-        let (waiter, heard) = oneshot::channel();
+        waiting.last_offset = port - FIRST_PORT;
+        let (waiter, result) = oneshot::channel();
         waiting.by_port.insert(port, waiter);
-        Some((port, heard))
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, PendingProbes> {
-        self.waiting.lock()
+        Some((port, result))
     }
 }
 
@@ -91,9 +87,9 @@ mod tests {
         let mut open: Vec<_> = (0..MAX_PROBES).map(|_| probes.reserve_port().expect("a port")).collect();
         assert!(probes.reserve_port().is_none(), "all are in use");
         let dropped = ProbeResult::Dropped(DropReason::NoRoute);
-        let (port, mut heard) = open.remove(7);
+        let (port, mut result) = open.remove(7);
         probes.deliver(port, dropped.clone());
-        assert_eq!(heard.try_recv().map(|(heard, _)| heard), Ok(dropped.clone()));
+        assert_eq!(result.try_recv().map(|(result, _)| result), Ok(dropped.clone()));
         probes.deliver(port, dropped);
         let (again, _) = probes.reserve_port().expect("the port is free again");
         assert_eq!(again, port);

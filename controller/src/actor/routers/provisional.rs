@@ -13,7 +13,7 @@
 //!
 //! The *replica* is this controller's copy of the cluster's state, and the *plan* is the set of entries that the switch
 //! should have. The overlay does not follow the replica by itself: each change of the replica makes it *stale*, and the
-//! next `tick` copies it again.
+//! next `tick` makes it anew from the replica.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::internal::model::{Command, RegistrationKey, Reply};
 use crate::known_state::Overlay;
 use crate::registration::Registrar;
 
-/// Minimum interval between copies of the replica, and between batches of proposals.
+/// Minimum interval between renewals of the overlay, and between batches of proposals.
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of [`ProvisionalRegistrations::tick`].
@@ -61,9 +61,10 @@ impl ProvisionalRegistrations {
 
         // The block releases the overlay's lock before the planner reads the overlay.
         let (key, reply) = {
-            let mut overlay = cx.state.overlay();
-            let copy = || Overlay { model: cx.store.read(|replica| replica.0.clone()), provisional: BTreeSet::new() };
-            let overlay = overlay.get_or_insert_with(copy);
+            let mut overlay = cx.known_state.lock_overlay();
+            let new_overlay =
+                || Overlay { model: cx.store.read(|replica| replica.0.clone()), provisional: BTreeSet::new() };
+            let overlay = overlay.get_or_insert_with(new_overlay);
             let (key, reply) = self.waiting.accept(&mut overlay.model, cx.clock.unix_ms(), command)?;
             if reply.refusal().is_none() {
                 overlay.provisional.insert(key);
@@ -87,16 +88,17 @@ impl ProvisionalRegistrations {
         Some(reply)
     }
 
-    /// Handles the expiry or deregistration of a router.
+    /// Handles the expiry or deregistration of a router. The next tick takes a provisional one out of the overlay.
     pub fn withdraw(&mut self, cx: &Context, key: &RegistrationKey) {
         if !self.waiting.is_empty() {
-            self.is_stale |= cx.store.read(|replica| self.waiting.withdraw(replica, cx.gateway(), key));
+            let was_provisional = cx.store.read(|replica| self.waiting.withdraw(replica, cx.gateway(), key));
+            self.is_stale |= was_provisional;
         }
     }
 
-    /// Notes that the overlay, if there is one, is a copy of an older replica.
+    /// Notes that the overlay, if there is one, was made from an older replica.
     pub fn replicated_changed(&mut self, cx: &Context) {
-        self.is_stale |= cx.state.has_overlay();
+        self.is_stale |= cx.known_state.has_overlay();
     }
 
     /// Brings the overlay up to date, and proposes the registrations if there is a quorum. `now` is the monotonic
@@ -111,13 +113,13 @@ impl ProvisionalRegistrations {
         }
         self.next_step = now + STEP_INTERVAL;
 
-        let at = cx.clock.unix_ms();
+        let unix_ms = cx.clock.unix_ms();
         let was_stale = std::mem::take(&mut self.is_stale);
         if was_stale {
-            self.renew_overlay(cx, registrar, at);
+            self.renew_overlay(cx, registrar, unix_ms);
         }
         if is_proposing {
-            for command in cx.store.read(|replica| self.waiting.due(replica, now, at)) {
+            for command in cx.store.read(|replica| self.waiting.due(replica, now, unix_ms)) {
                 // The router's CA is recorded with it, if the version of the log's format (its level) allows that.
                 let command = registrar.with_authority(cx.store.read(|replica| replica.level()), command);
                 cx.propose_detached(command, "a provisional registration was not recorded; it is proposed again");
@@ -126,13 +128,13 @@ impl ProvisionalRegistrations {
         Step { due: Some(self.next_step), has_state_changed: was_stale }
     }
 
-    /// Copies the replica again, and adds the registrations that it still lacks. If there are none, the overlay is
-    /// dropped.
-    fn renew_overlay(&mut self, cx: &mut Context, registrar: &mut Registrar, at: u64) {
-        let model = cx.store.read(|replica| self.waiting.rebase(replica, at));
+    /// Makes the overlay anew from the replica and the registrations that the replica still lacks. If there are none,
+    /// the overlay is dropped.
+    fn renew_overlay(&mut self, cx: &mut Context, registrar: &mut Registrar, unix_ms: u64) {
+        let model = cx.store.read(|replica| self.waiting.rebase(replica, unix_ms));
         let overlay = model.map(|model| Overlay { model, provisional: self.waiting.keys().collect() });
         registrar.set_provisional(overlay.is_some());
-        let before = std::mem::replace(&mut *cx.state.overlay(), overlay);
+        let before = std::mem::replace(&mut *cx.known_state.lock_overlay(), overlay);
         // The old overlay's keys include those that have been withdrawn, refused or recorded since.
         replan(cx, registrar, before.map(|overlay| overlay.provisional).unwrap_or_default());
     }
@@ -145,7 +147,7 @@ fn requested_registration(cx: &Context, registrar: &Registrar, command: &Command
     let (Command::Adopt { at, key, sequence, .. } | Command::AdoptExcused { at, key, sequence, .. }) = command else {
         return None;
     };
-    let registration = cx.state.read(|model| registrar.requested(model, key))?;
+    let registration = cx.known_state.read(|model| registrar.requested(model, key))?;
     // The pending request is another one than that behind this command.
     if registration.sequence != *sequence {
         return None;
@@ -161,5 +163,5 @@ fn replan(cx: &mut Context, registrar: &mut Registrar, keys: BTreeSet<Registrati
     let choices_before = cx.choices_for_events();
     cx.replan(|planner, model| planner.update_with(model, keys));
     cx.publish_choices(choices_before);
-    cx.selection_changed();
+    cx.mark_selection_changed();
 }

@@ -53,6 +53,7 @@ pub(crate) struct RouterRegistration {
 impl RouterRegistration {
     pub fn new(config: RegistrarConfig) -> Self {
         let mut registrar = Registrar::new(config);
+        // `propose` adds each router's CA to its registration, and the registrar relies on that from now on.
         registrar.record_authorities();
         Self {
             registrar,
@@ -73,8 +74,9 @@ impl RouterRegistration {
         to: SocketAddrV4,
         message: &[u8],
     ) {
+        // Answers to routers depend on the rates of metalinks (links of LAN hosts), which loans may have raised.
         self.registrar.set_meters(cx.planner.local().loans.clone(), cx.meter_overhead);
-        let effects = cx.state.read(|model| self.registrar.handle(now, model, from, to, message));
+        let effects = cx.known_state.read(|model| self.registrar.handle(now, model, from, to, message));
         self.perform(cx, groups, effects);
     }
 
@@ -100,7 +102,7 @@ impl RouterRegistration {
         self.last_call += 1;
         let call = CallId(self.last_call);
         self.calls.insert(call, reply);
-        let effects = cx.state.read(|model| self.registrar.handle_call(now, model, call, kind));
+        let effects = cx.known_state.read(|model| self.registrar.handle_call(now, model, call, kind));
         self.perform(cx, groups, effects);
     }
 
@@ -129,13 +131,15 @@ impl RouterRegistration {
 
     /// Proposes a command of the registrar, whose outcome reaches [`Self::on_proposal`] now or later.
     fn propose(&mut self, cx: &mut Context, groups: &mut AnycastGroups, token: Token, command: Command) {
+        // A router that leaves must not stay as a provisional registration.
         if let Command::Expire { key, .. } | Command::ExpireExcused { key, .. } | Command::Deregister { key, .. } =
             &command
         {
             self.provisional.withdraw(cx, key);
         }
+        // A registration that some switch of the cluster has no room for is refused without a proposal.
         if let Command::Register { registration, .. } | Command::RegisterSigned { registration, .. } = &command
-            && let Err(refusal) = cx.state.read(|model| self.smallest_tables.check(model, registration))
+            && let Err(refusal) = cx.known_state.read(|model| self.smallest_tables.check(model, registration))
         {
             return self.on_proposal(cx, groups, cx.clock.now(), token, &command, Ok(Reply::Refused(refusal)));
         }
@@ -155,13 +159,13 @@ impl RouterRegistration {
     /// Tells the registrar whether routers' messages can arrive at all. Missing keepalives count against a router only
     /// then.
     pub fn report_reception(&mut self, cx: &Context, now: Duration, is_owner: bool) {
-        let is_connected = cx.frames.is_connected() && !cx.frames.is_cut_off() && !cx.is_switch_overloaded;
+        let is_connected = cx.switch.is_connected() && !cx.switch.is_cut_off() && !cx.is_switch_overloaded;
         self.registrar.report_reception(now, is_owner && is_connected && cx.reconciler.is_fully_programmed());
     }
 
     /// Handles timeouts. Returns when to call again.
     pub fn tick(&mut self, cx: &mut Context, groups: &mut AnycastGroups, now: Now) -> Option<Duration> {
-        let (effects, due) = cx.state.read(|model| self.registrar.tick(now, model));
+        let (effects, due) = cx.known_state.read(|model| self.registrar.tick(now, model));
         self.perform(cx, groups, effects);
         due
     }

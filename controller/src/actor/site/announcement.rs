@@ -141,7 +141,8 @@ impl PrefixAnnouncement {
         now: Duration,
         unix_ms: u64,
     ) -> Self {
-        let mut health = Health::new(now, Some(random_u64() as u32));
+        let first_test_frame = Some(random_u64() as u32);
+        let mut health = Health::new(now, first_test_frame);
         if via.is_none() {
             health.set_test_interval(SLOW_TEST_INTERVAL);
         }
@@ -157,6 +158,7 @@ impl PrefixAnnouncement {
         };
         Self {
             health,
+            // It sends no test frames of its own.
             ipv6_health: Health::new(now, None),
             ipv6: watch::Sender::default(),
             via,
@@ -239,7 +241,7 @@ impl PrefixAnnouncement {
         let conditions = self.conditions(cx, &facts, next_hops, has_groups_ready);
 
         // A long read of the switch delays the test frames, which must not count against it.
-        if cx.is_switch_busy() && self.health.state() != State::Withdrawn {
+        if cx.is_switch_in_long_audit() && self.health.state() != State::Withdrawn {
             self.health.on_packet_in();
         }
         let step = self.health.tick(now, &conditions);
@@ -269,10 +271,11 @@ impl PrefixAnnouncement {
         let ports_down = &cx.planner.local().ports_down;
         // The link to this machine's agent says nothing about the way to the site's routers.
         let agent = agent_port(site);
-
+        // An operator has forced a new cluster without this node, which will never have a quorum again.
+        let is_cluster_replaced = cx.store.replaced_by().is_some();
         Conditions {
-            owns_gateway: facts.owns_gateway && cx.store.replaced_by().is_none(),
-            is_connected: cx.frames.is_connected()
+            owns_gateway: facts.owns_gateway && !is_cluster_replaced,
+            is_connected: cx.switch.is_connected()
                 && (is_programmed || cx.reconciler.status().state != plan::State::Disconnected),
             is_programmed: is_programmed && has_groups_ready,
             has_link: has_link(site, agent, ports_down),
@@ -406,7 +409,8 @@ impl PrefixAnnouncement {
     }
 }
 
-/// The dmux-prefix, and the anycast prefixes that are assigned to the gateway.
+/// The dmux-prefix (the anycast prefix that all gateways serve), and the anycast prefixes that are assigned to the
+/// gateway.
 pub(crate) fn served_prefixes(model: &Model, gateway: GatewayId) -> BTreeSet<Ipv4Prefix> {
     let assigned = model.anycast_prefixes().filter(|known| known.gateways.contains(&gateway));
     assigned.map(|known| known.prefix).chain([model.config().dmux_prefix]).collect()
@@ -428,14 +432,15 @@ fn has_next_hop(
     let mut hops = site.next_hops.iter().filter(|(_, hop)| Some(hop.port) != agent).peekable();
     hops.peek().is_none()
         || hops.any(|(name, hop)| {
-            let answers = hop.mac != MacAddr::ZERO || may_be_alive(name);
+            let has_configured_mac = hop.mac != MacAddr::ZERO;
+            let answers = has_configured_mac || may_be_alive(name);
             answers && !ports_down.contains(&hop.port)
         })
 }
 
 fn send_test_frame(cx: &mut Context, sequence: u32) {
     let sent = match test_frame(cx.gateway(), cx.config.gateway.address, sequence) {
-        Ok(frame) => cx.frames.send(packets::as_received(frame)),
+        Ok(frame) => cx.switch.send(packets::as_received(frame)),
         Err(error) => Err(error.to_string()),
     };
     match sent {

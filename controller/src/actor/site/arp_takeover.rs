@@ -58,6 +58,7 @@ impl ArpTakeover {
         }
 
         let is_ready = cx.reconciler.is_fully_programmed();
+        // The announcements start over after each change, and once the switch is ready.
         if ranking != self.ranking || !is_ready {
             self.ranking = ranking;
             self.pause = ANNOUNCEMENT_PAUSE.min;
@@ -81,6 +82,7 @@ fn announce(cx: &mut Context) {
     let addresses: Vec<_> = cx.store.read(|replica| {
         let groups: BTreeSet<_> =
             replica.groups_from(Bound::Unbounded).map(|group| *group.address.address.ip()).collect();
+        // The addresses to which the protocols' clients send, the one at which routers register, and those of groups.
         let all = replica.config().services.values().copied().chain([replica.config().registration]).chain(groups);
         // Further anycast prefixes are assigned to gateways of their own, and are not taken over.
         all.filter(|address| replica.anycast_prefix(*address).is_none()).take(MAX_ANNOUNCED).collect()

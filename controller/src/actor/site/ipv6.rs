@@ -39,7 +39,8 @@ impl Ipv6NextHops {
     /// Adopts the routes that the switch had when this controller started.
     pub fn adopt<'a>(&mut self, cx: &mut Context, now: Duration, held: impl Iterator<Item = &'a AnyEntry>) {
         self.resolver.adopt(now, held);
-        self.plan(cx, &BTreeSet::new());
+        let no_ports_down = BTreeSet::new();
+        self.plan(cx, &no_ports_down);
     }
 
     /// Handles a punted frame, if it is a neighbour advertisement.
@@ -59,6 +60,7 @@ impl Ipv6NextHops {
         now: Duration,
     ) -> Option<Duration> {
         if cx.is_switch_overloaded {
+            // An overloaded switch may have dropped the answers, so their absence does not count.
             self.resolver.excuse_silence();
         }
         let (frames, due) = self.resolver.tick(now, |port| is_ready && !ports_down.contains(&port.get()));

@@ -91,6 +91,7 @@ impl NextHops {
 
     /// Handles a punted ARP frame. Returns `false` if it is not a reply, so that a different handler answers it.
     pub fn on_arp(&mut self, now: Duration, ingress: PortId, frame: &[u8]) -> bool {
+        // The switch punts neighbour advertisements with the same punt reason as ARP frames.
         if let Some(ipv6) = &mut self.ipv6 {
             ipv6.on_advertisement(now, ingress, frame);
         }
@@ -115,13 +116,14 @@ impl NextHops {
     /// Sends the requests that are due, and passes changes to the observations.
     pub fn tick(&mut self, cx: &mut Context, observations: &mut Observations, now: Duration) -> Option<Duration> {
         // Requests are sent only while the switch can pass the replies to the controller in time.
-        let is_answering = cx.frames.is_connected() && cx.frames.silent_since().is_none();
-        let is_ready = is_answering && cx.reconciler.is_fully_programmed() && !cx.is_switch_busy();
+        let is_answering = cx.switch.is_connected() && cx.switch.silent_since().is_none();
+        let is_ready = is_answering && cx.reconciler.is_fully_programmed() && !cx.is_switch_in_long_audit();
         let ports_down = &observations.ports_down;
 
         let mut due = self.ipv6.as_mut().and_then(|ipv6| ipv6.tick(cx, ports_down, is_ready, now));
         for resolver in self.prepared.iter_mut().chain([&mut self.resolver]) {
             if cx.is_switch_overloaded {
+                // An overloaded switch may have dropped the answers, so their absence does not count.
                 resolver.excuse_silence();
             }
             let (frames, next) = resolver.tick(now, |port| is_ready && !ports_down.contains(&port.get()));

@@ -190,13 +190,14 @@ fn send_answer(cx: &mut Context, ingress: PortId, answer: Result<Outgoing, Unans
 /// Forwards an ICMP error about a packet from a group's member. The flow is unknown here, so the error goes to all
 /// gateways with members of the group, or of the groups to which its scopes redirect clients.
 fn forward_icmp_error(cx: &mut Context, frame: &[u8], group: GroupAddress) {
-    let serving = cx.state.read(|model| {
+    let serving_groups = cx.known_state.read(|model| {
+        // A group may have a range of ports, and is known by the first one.
         let group = model.group_with_port(group);
         let ipv6_scopes = Ipv6View(model).scopes(group).map(|(_, to)| to);
         model.scopes(group).values().copied().chain(ipv6_scopes).chain([group]).collect::<BTreeSet<_>>()
     });
 
-    let elsewhere = serving.iter().filter_map(|group| cx.planner.local().elsewhere.get(group));
+    let elsewhere = serving_groups.iter().filter_map(|group| cx.planner.local().elsewhere.get(group));
     let gateways: BTreeSet<_> = elsewhere.flat_map(BTreeMap::keys).collect();
     let gateways = gateways.into_iter().take(MAX_ICMP_TARGETS);
     let addresses: Vec<_> =

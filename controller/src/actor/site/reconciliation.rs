@@ -1,10 +1,10 @@
 //! Connects the reconciler to the task that has the P4Runtime session. The *reconciler* is a state machine without IO,
 //! which makes the switch match the *plan* (the entries that it should have). It asks for reads and writes as
-//! *actions*, and gets their outcomes as *events*. The actor calls `tick` in each run of its loop, and `accepts` for
-//! each event.
+//! *actions*, and gets their outcomes as *events*. The actor calls `tick` in each run of its loop, and `admit_event`
+//! for each event.
 //!
 //! ```text
-//!   reconciler ──tick──▶ an action ──▶ session task ──▶ an event ──accepts──▶ reconciler
+//!   reconciler ──tick──▶ an action ──▶ session task ──▶ an event ──admit_event──▶ reconciler
 //! ```
 //!
 //! Each session has the next *generation* number. Actions and events carry it, so that the answer of a lost session is
@@ -35,14 +35,16 @@ impl Reconciliation {
     }
 
     /// Whether an event belongs to the present session. A new session replaces the present one.
-    pub fn accepts(&mut self, cx: &mut Context, generation: u64, event: &Event) -> bool {
+    pub fn admit_event(&mut self, cx: &mut Context, generation: u64, event: &Event) -> bool {
         match event {
             Event::Connected => {
                 tracing::info!(switch = cx.config.switch.p4runtime, "primary controller of the switch");
             }
             Event::Disconnected { why } => {
                 // Only the loss of the present session, or a failure of the first one, is logged; not each new attempt.
-                if self.generation == generation || self.generation == 0 {
+                let is_present_session = self.generation == generation;
+                let is_first_attempt = self.generation == 0;
+                if is_present_session || is_first_attempt {
                     tracing::warn!(switch = cx.config.switch.p4runtime, %why, "not in control of the switch");
                 }
             }
@@ -57,7 +59,7 @@ impl Reconciliation {
 
     /// The switch's entries, if the event is the first complete reading since this controller started. The actor
     /// restores from them what the previous process knew.
-    pub fn entries_to_adopt<'a>(&mut self, event: &'a Event) -> Option<&'a ReadBack> {
+    pub fn take_entries_to_adopt<'a>(&mut self, event: &'a Event) -> Option<&'a ReadBack> {
         match event {
             Event::ReadBack(Ok(read)) if !self.has_adopted_entries => {
                 self.has_adopted_entries = true;

@@ -109,12 +109,12 @@ fn adopt(cx: &mut Context, users: SiteUsers<'_>, file: &ConfigFile) {
             ..cx.planner.local().clone()
         };
         cx.replan(|planner, model| planner.replace_site(model, file.site.clone(), local));
-        attachment.provisioning.state_changed();
+        attachment.provisioning.mark_changed();
     }
 
     let addresses = file.routing.port_addresses.values().map(|own| own.address).collect();
     cx.replan(|planner, model| planner.set_port_addresses(model, addresses));
-    if let Some(classes) = traffic_classes(&cx.sizes, &file.routing) {
+    if let Some(classes) = traffic_classes(&cx.table_sizes, &file.routing) {
         cx.replan(|planner, model| planner.set_traffic_classes(model, classes));
     }
     cx.config = Arc::new(file.controller.clone());

@@ -43,16 +43,16 @@ impl AnycastGroups {
             Membership::Leave { group, member, reply } => answer(reply, self.members.leave(group, member)),
             Membership::CloseFlows { group, member, reply } => {
                 // The drain that allows this may have been applied only just now.
-                cx.state.read(|model| self.follow_settings(model));
+                cx.known_state.read(|model| self.follow_settings(model));
                 answer(reply, self.members.close_flows(group, member));
             }
 
-            Membership::ListMembers(reply) => answer(reply, cx.state.read(|model| self.list(model))),
+            Membership::ListMembers(reply) => answer(reply, cx.known_state.read(|model| self.list(model))),
             Membership::Names(reply) => answer(reply, self.names.clone()),
             Membership::Serving(reply) => answer(reply, flow_targets(cx)),
             Membership::Sample(query, reply) => {
                 let members = self.sample(&query);
-                let other_nodes = cx.state.read(|model| cx.planner.nodes_elsewhere(model, query.group));
+                let other_nodes = cx.known_state.read(|model| cx.planner.nodes_elsewhere(model, query.group));
                 answer(reply, (members, other_nodes));
             }
             Membership::Planned(keys, reply) => {
@@ -63,14 +63,14 @@ impl AnycastGroups {
 
             // The tasks that read and clear the switch's flows.
             Membership::FlowClock(reply) => {
-                let has_flows_to_count = cx.has_flows && !self.members.groups().is_empty();
+                let has_flows_to_count = cx.switch_keeps_flows && !self.members.groups().is_empty();
                 answer(reply, if has_flows_to_count { cx.switch_clock } else { None });
             }
             Membership::Departures(reply) => answer(reply, self.departures(cx)),
             Membership::FlowsCounted(flows) => {
                 self.flows = flows;
                 self.statistics.mark_counted();
-                cx.state.read(|model| self.remove_moved(model));
+                cx.known_state.read(|model| self.remove_moved(model));
             }
             Membership::CanReadFlows(is_needed) => self.kept_flows.on_reader(is_needed),
             Membership::FlowsKept(flows) => self.kept_flows.on_flows(flows),
@@ -79,7 +79,7 @@ impl AnycastGroups {
 
     /// `None` while the switch may still lack members that have not left, whose flows must not be cleared.
     fn departures(&self, cx: &Context) -> Option<Departures> {
-        let is_settled = cx.has_flows && self.kept_flows.may_refuse_packets(cx, cx.clock.mono());
+        let is_settled = cx.switch_keeps_flows && self.kept_flows.may_refuse_packets(cx, cx.clock.mono());
         if !is_settled {
             return None;
         }
@@ -97,16 +97,18 @@ impl AnycastGroups {
     ) -> Result<(Duration, Option<FailedChecks>), Refused> {
         let &MemberRequest { group, member, leaves, .. } = request;
         let mut report = request.report();
+        // The only member of a group gets a long (*idle*) lease.
         report.is_idle = self.idle_leases.is_entitled(cx, &self.members, &self.checks, request);
-        self.idle_leases.note(request, report.is_idle && !leaves);
+        self.idle_leases.note_lease(request, report.is_idle && !leaves);
 
         // A server that has moved to another gateway only stays for its flows, so this controller has to know those
         // first.
-        let knows_flows = !self.restored_until.is_zero() && !self.kept_flows.is_reading();
+        let has_adopted_entries = !self.restored_until.is_zero();
+        let knows_flows = has_adopted_entries && !self.kept_flows.is_reading();
         if report.has_moved && !knows_flows {
             return Err(Refused::busy());
         }
-        let has_no_flows_here = report.has_moved && !(cx.has_flows && self.is_member(group, member));
+        let has_no_flows_here = report.has_moved && !(cx.switch_keeps_flows && self.is_member(group, member));
         if leaves || has_no_flows_here {
             self.members.leave(group, member);
             return Ok((Duration::ZERO, None));
@@ -137,13 +139,16 @@ impl AnycastGroups {
         // Direct server return needs packets with the group's own address. A program without policies rewrites the
         // destination for all members, and packets that a scope redirects here carry the address of another group.
         let local = cx.planner.local();
-        let can_be_direct = local.choices && !cx.state.read(|model| model.is_scope(group));
+        let supports_policies = local.choices;
+        let can_tunnel_to_gateways = local.proxies;
+        let can_be_direct = supports_policies && !cx.known_state.read(|model| model.is_scope(group));
         let share = Share { direct: report.share.direct && can_be_direct, ..report.share };
-        if !cx.has_flows && !share.direct {
+        // Translating addresses needs a record of each flow.
+        if !cx.switch_keeps_flows && !share.direct {
             return Err(JoinError::OnlyDirect);
         }
 
-        cx.state.read(|model| self.follow_settings(model));
+        cx.known_state.read(|model| self.follow_settings(model));
         let report = ServerReport { share, ..report };
         self.members.renew_with(listening, group, member, report).map_err(JoinError::TooMany)?;
         // The stored share may differ from the requested one: a fallback request, which a server sends while its direct
@@ -151,7 +156,7 @@ impl AnycastGroups {
         let (share, flags) = self.members.get(group, member).unwrap_or((share, Default::default()));
 
         // Programs of the first releases do not punt the answers to checks.
-        let can_check = local.proxies || local.choices;
+        let can_check = can_tunnel_to_gateways || supports_policies;
         let check = if can_check { check } else { None };
         let fails_checks = self.checks.on_renewal(cx, group, member, share.direct, check);
         let failed_before_restart = flags.is_unreachable && check.is_some() && listening < self.restored_until;
@@ -165,17 +170,17 @@ impl AnycastGroups {
     /// Checks that this gateway serves the group, and that the server may join it.
     fn admit(&mut self, cx: &Context, group: GroupAddress, member: SocketAddrV4) -> Result<(), JoinError> {
         // Without table sizes, the program is unknown.
-        if !cx.sizes.is_empty() && !cx.sizes.contains_key(&GroupTable::TABLE_ID) {
+        if !cx.table_sizes.is_empty() && !cx.table_sizes.contains_key(&GroupTable::TABLE_ID) {
             return Err(JoinError::NoGroupsHere);
         }
-        if cx.state.read(|model| model.group(group).is_none()) {
+        if cx.known_state.read(|model| model.group(group).is_none()) {
             return Err(JoinError::Refused(Refusal::NoSuchGroup));
         }
-        cx.state.read(|model| self.follow_grants(model));
+        cx.known_state.read(|model| self.follow_grants(model));
         if !self.grants.permits(*member.ip(), group) {
             return Err(JoinError::NoGrant);
         }
-        cx.state.read(|model| match model.anycast_prefix(*group.address.ip()) {
+        cx.known_state.read(|model| match model.anycast_prefix(*group.address.ip()) {
             Some(prefix) if !prefix.is_served_by(cx.gateway()) => Err(JoinError::Elsewhere(prefix.registration)),
             _ => Ok(()),
         })
@@ -202,7 +207,7 @@ fn flow_targets(cx: &Context) -> BTreeMap<GroupAddress, FlowTargets> {
     let groups: BTreeSet<_> = local.members.keys().chain(local.elsewhere.keys()).copied().collect();
 
     let mut targets = BTreeMap::new();
-    cx.state.read(|model| {
+    cx.known_state.read(|model| {
         for group in groups {
             let counts = local.elsewhere.get(&group).into_iter().flat_map(BTreeMap::values);
             let elsewhere = counts.map(|count| count.total()).fold(0, u32::saturating_add);

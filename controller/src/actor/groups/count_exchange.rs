@@ -1,24 +1,25 @@
-//! Anycast groups: the exchange of member counts with the controllers of this cluster's other gateways, which are
-//! called *peers* here. The actor calls it, and the counts decide to which gateway a group's clients are tunnelled.
+//! Anycast groups: the exchange of member counts with the controllers of this cluster's other gateways. A *member* is a
+//! backend server of a load-balanced group. The actor calls it, and the counts decide to which gateway a group's
+//! clients are tunnelled.
 //!
-//! The pure [`Proxies`] and [`RemoteMembers`] keep the counts. This module carries their messages, of which there are
-//! three kinds:
+//! The pure [`Proxies`] keeps the counts that travel by calls, and [`RemoteMembers`] has those that the plan uses.
+//! This module carries their messages, of which there are three kinds:
 //!
 //! | message | way | content |
 //! | --- | --- | --- |
 //! | report | a call between the controllers | the counts of the members here |
-//! | long poll | the same | asks for the counts that the peer knows |
+//! | long poll | the same | asks for the counts that the other gateway knows |
 //! | poll | a datagram between the switches | the same, while those calls fail |
 //!
 //! Each controller keeps a long poll open at every other gateway. It is answered when members there change, or after
 //! [`LONG_POLL_TIMEOUT`]. So changes arrive at once, and idle gateways cost little. Nothing is sent while no group is
 //! defined.
 //!
-//! The *contact* with a peer says whether the calls between the two controllers work:
+//! The *contact* with another gateway says whether the calls between the two controllers work:
 //!
 //! | contact | condition |
 //! | --- | --- |
-//! | `Awaited` | the peer is new, and still has time for its first answer |
+//! | `Awaited` | the gateway is new, and still has time for its first answer |
 //! | `Working` | it answers our long polls in time, and sends its own in time |
 //! | `Failing` | one of the two is overdue |
 //!
@@ -38,7 +39,7 @@ use tokio::sync::oneshot;
 use super::gateway_checks::GatewayChecking;
 use crate::actor::clock::earliest;
 use crate::actor::context::Context;
-use crate::actor::inbox::{Input, PeerMessage, PeerReply, answer};
+use crate::actor::inbox::{ControllerMessage, ControllerReply, Input, answer};
 use crate::calls::PeerServices;
 use crate::groups::{Count, Proxies, STARTUP_DELAY};
 use crate::internal::members::{Contact, RemoteMembers};
@@ -60,9 +61,9 @@ const MAX_DELAY: Duration = Duration::from_secs(2);
 /// Interval at which contacts and polls are due.
 const CONTACT_REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Requests in flight to one other gateway.
+/// The calls from and to one other gateway.
 #[derive(Debug, Default)]
-struct PeerState {
+struct OtherGateway {
     node: NodeId,
     report_pending: bool,
     long_poll_pending: bool,
@@ -75,7 +76,7 @@ struct PeerState {
     long_poll_due: Duration,
 }
 
-impl PeerState {
+impl OtherGateway {
     /// The contact works while the calls in both directions are on time.
     fn contact(&self, now: Duration) -> Contact {
         if now >= self.answer_due.min(self.long_poll_due) {
@@ -88,20 +89,22 @@ impl PeerState {
     }
 }
 
-/// A long-polling peer.
+/// Another gateway's long poll that waits for its answer.
 #[derive(Debug)]
 struct LongPoll {
-    /// The version of the counts that the peer has: the era of this process, and a sequence number.
+    /// The version of the counts that the other gateway has: the era (a random number for each start) of this process,
+    /// and a sequence number.
     seen: (u64, u64),
     until: Duration,
-    reply: PeerReply,
+    reply: ControllerReply,
 }
 
 /// State of the exchange with other gateways' controllers.
 #[derive(Debug)]
-pub(crate) struct PeerExchange {
+pub(crate) struct CountExchange {
     proxies: Proxies,
     remote: RemoteMembers,
+    /// Checks whether the members at other gateways really answer through the tunnels.
     pub through_gateways: GatewayChecking,
     /// The gateways, by their addresses.
     addresses: BTreeMap<Ipv4Addr, GatewayId>,
@@ -113,24 +116,24 @@ pub(crate) struct PeerExchange {
     has_own_counts: bool,
     /// The time of the next [`Self::sync`] without a cause.
     next_sync: Duration,
-    peers: BTreeMap<GatewayId, PeerState>,
+    others: BTreeMap<GatewayId, OtherGateway>,
     /// The open long polls of other gateways.
     waiting_long_polls: BTreeMap<GatewayId, LongPoll>,
-    /// gRPC services offered to peer controllers.
-    offered: PeerServices,
+    /// gRPC services offered to controllers of earlier releases.
+    offered_services: PeerServices,
     /// Requests are sent, because there are groups and the switch can tunnel.
     is_enabled: bool,
-    /// Something has changed since the peers were last processed.
+    /// Something has changed since the last [`Self::exchange`].
     is_dirty: bool,
     /// The time of the next [`Self::exchange`] without a change.
     next_run: Duration,
 }
 
-impl PeerExchange {
-    /// `era` is a random number by which peers notice that this controller has restarted.
-    pub fn new(own: GatewayId, now: Duration, era: u64, offered: PeerServices) -> Self {
+impl CountExchange {
+    /// `era` is a random number by which other gateways notice that this controller has restarted.
+    pub fn new(own: GatewayId, now: Duration, era: u64, offered_services: PeerServices) -> Self {
         Self {
-            // Not 0, which a peer sends in its first long poll.
+            // Not 0, which another gateway sends in its first long poll.
             proxies: Proxies::new(own, now, era | 1),
             remote: RemoteMembers::new(own, era | 1),
             through_gateways: GatewayChecking::new(),
@@ -139,9 +142,9 @@ impl PeerExchange {
             is_restored: false,
             has_own_counts: false,
             next_sync: now,
-            peers: BTreeMap::new(),
+            others: BTreeMap::new(),
             waiting_long_polls: BTreeMap::new(),
-            offered,
+            offered_services,
             is_enabled: false,
             is_dirty: true,
             next_run: now,
@@ -151,26 +154,26 @@ impl PeerExchange {
     /// Registers the actor as the handler of requests from other controllers.
     pub fn register_handler(&self, cx: &Context) {
         let inputs = cx.inputs.clone();
-        let offered = self.offered.clone();
+        let offered_services = self.offered_services.clone();
         cx.store.answer(Arc::new(move |from, question| {
             // A gRPC call from a controller of an earlier release is not for the actor.
-            if let Some(response) = offered.answer(&question) {
+            if let Some(response) = offered_services.answer(&question) {
                 return Box::pin(response);
             }
             let inputs = inputs.clone();
             Box::pin(async move {
                 let (reply, response) = oneshot::channel();
-                let request = Input::FromController(PeerMessage::Request { from, question, reply });
+                let request = Input::FromController(ControllerMessage::Request { from, question, reply });
                 inputs.send(request).await.map_err(|_| "this controller is stopping".to_owned())?;
                 response.await.unwrap_or_else(|_| Err("a later request has replaced this one".to_owned()))
             })
         }));
     }
 
-    /// Updates the set of peers after gateways were added, were removed, or changed their reachability, or groups were
-    /// defined.
+    /// Updates the set of other gateways after gateways were added, were removed, or changed their reachability, or
+    /// groups were defined.
     pub fn sync(&mut self, cx: &Context, now: Duration) {
-        if !cx.store.read(|replica| replica.has_groups()) && self.peers.is_empty() {
+        if !cx.store.read(|replica| replica.has_groups()) && self.others.is_empty() {
             return;
         }
         let (nodes, has_groups, prefixes) = cx.store.read(|replica| {
@@ -182,13 +185,13 @@ impl PeerExchange {
 
         let all: BTreeSet<_> = nodes.keys().copied().collect();
         self.proxies.set_gateways_of(now, &all, &cx.planner.local().unreachable, prefixes);
-        self.peers.retain(|gateway, _| all.contains(gateway));
+        self.others.retain(|gateway, _| all.contains(gateway));
         self.waiting_long_polls.retain(|gateway, _| all.contains(gateway));
         for (gateway, node) in nodes.into_iter().filter(|(gateway, _)| *gateway != cx.gateway()) {
-            // A new peer gets the time that a controller needs after its start.
+            // A new gateway gets the time that a controller needs after its start.
             let due = now + STARTUP_DELAY + MAX_DELAY;
-            let new_peer = PeerState { answer_due: due, long_poll_due: due, ..PeerState::default() };
-            self.peers.entry(gateway).or_insert(new_peer).node = node;
+            let newcomer = OtherGateway { answer_due: due, long_poll_due: due, ..OtherGateway::default() };
+            self.others.entry(gateway).or_insert(newcomer).node = node;
         }
 
         self.addresses =
@@ -213,7 +216,7 @@ impl PeerExchange {
             return true;
         }
         // While it is dirty, the plan may lack the last answers.
-        !self.is_dirty && self.peers.values().all(|peer| peer.contact(now) != Contact::Awaited)
+        !self.is_dirty && self.others.values().all(|other| other.contact(now) != Contact::Awaited)
     }
 
     /// Updates the member count of a group that other gateways receive.
@@ -227,7 +230,7 @@ impl PeerExchange {
     fn follow_contacts(&mut self, cx: &Context, now: Duration) {
         let mut contacts = BTreeMap::new();
         if self.is_enabled {
-            contacts.extend(self.peers.iter().map(|(gateway, peer)| (*gateway, peer.contact(now))));
+            contacts.extend(self.others.iter().map(|(gateway, other)| (*gateway, other.contact(now))));
         }
         self.remote.set_contacts(now, &contacts, &cx.planner.local().unreachable);
     }
@@ -247,6 +250,7 @@ impl PeerExchange {
                 let news = Some(self.remote.answer(poll.seen));
                 send_poll(cx, gateway, Poll { nonce: poll.nonce, seen: poll.seen, news });
             }
+            // An answer with a wrong nonce, or a poll that comes before the counts here are known.
             Some(_) | None => {}
         }
         true
@@ -262,14 +266,16 @@ impl PeerExchange {
         &mut self,
         cx: &Context,
         now: Duration,
-        message: PeerMessage,
+        message: ControllerMessage,
         sample: impl FnOnce(&MemberQuery) -> Vec<SocketAddrV4>,
     ) {
         self.is_dirty = true;
         match message {
-            PeerMessage::Request { from, question, reply } => self.on_request(cx, now, from, question, reply, sample),
-            PeerMessage::ReportAnswer(gateway, outcome) => self.on_report_answer(now, gateway, outcome),
-            PeerMessage::LongPollAnswer(gateway, outcome) => self.on_long_poll_answer(now, gateway, outcome),
+            ControllerMessage::Request { from, question, reply } => {
+                self.on_request(cx, now, from, question, reply, sample)
+            }
+            ControllerMessage::ReportAnswer(gateway, outcome) => self.on_report_answer(now, gateway, outcome),
+            ControllerMessage::LongPollAnswer(gateway, outcome) => self.on_long_poll_answer(now, gateway, outcome),
         }
     }
 
@@ -279,7 +285,7 @@ impl PeerExchange {
         now: Duration,
         from: NodeId,
         question: Bytes,
-        reply: PeerReply,
+        reply: ControllerReply,
         sample: impl FnOnce(&MemberQuery) -> Vec<SocketAddrV4>,
     ) {
         let asker =
@@ -295,8 +301,8 @@ impl PeerExchange {
                 answer(reply, Ok(messages::encode_inaccuracy(inaccuracy)));
             }
             Ok(PeerRequest::Follow(seen)) => {
-                if let Some(peer) = self.peers.get_mut(&asker) {
-                    peer.long_poll_due = now + LONG_POLL_TIMEOUT + MAX_DELAY;
+                if let Some(other) = self.others.get_mut(&asker) {
+                    other.long_poll_due = now + LONG_POLL_TIMEOUT + MAX_DELAY;
                 }
                 self.waiting_long_polls.insert(asker, LongPoll { seen, until: now + LONG_POLL_TIMEOUT, reply });
             }
@@ -305,34 +311,34 @@ impl PeerExchange {
         }
     }
 
-    /// The answer says by how much the counts may change before the peer needs another report.
+    /// The answer says by how much the counts may change before the other gateway needs another report.
     fn on_report_answer(&mut self, now: Duration, gateway: GatewayId, outcome: Result<Bytes, String>) {
-        let Some(peer) = self.peers.get_mut(&gateway) else { return };
-        peer.report_pending = false;
+        let Some(other) = self.others.get_mut(&gateway) else { return };
+        other.report_pending = false;
         match outcome.and_then(messages::decode_inaccuracy) {
             Ok(inaccuracy) => self.proxies.report_received(gateway, inaccuracy),
             Err(why) => {
                 tracing::debug!(%gateway, %why, "a gateway has not accepted the member counts");
                 self.proxies.report_lost(gateway);
-                peer.not_before = now + RETRY_PAUSE;
+                other.not_before = now + RETRY_PAUSE;
             }
         }
     }
 
     fn on_long_poll_answer(&mut self, now: Duration, gateway: GatewayId, outcome: Result<Bytes, String>) {
-        let Some(peer) = self.peers.get_mut(&gateway) else { return };
-        peer.long_poll_pending = false;
+        let Some(other) = self.others.get_mut(&gateway) else { return };
+        other.long_poll_pending = false;
         match outcome.and_then(messages::decode_news) {
             Ok(news) => {
-                peer.has_answered = true;
-                peer.answer_due = now + LONG_POLL_TIMEOUT + MAX_DELAY;
+                other.has_answered = true;
+                other.answer_due = now + LONG_POLL_TIMEOUT + MAX_DELAY;
                 self.proxies.handle_changes(gateway, news);
             }
             Err(why) => {
                 tracing::debug!(%gateway, %why, "a gateway has not answered the request for member counts");
                 self.proxies.silent(gateway);
-                peer.answer_due = now;
-                peer.not_before = now + RETRY_PAUSE;
+                other.answer_due = now;
+                other.not_before = now + RETRY_PAUSE;
             }
         }
     }
@@ -340,7 +346,7 @@ impl PeerExchange {
     /// Sends due requests and answers, and plans the changes. Returns the time of the next call.
     pub fn tick(&mut self, cx: &mut Context, now: Duration) -> Option<Duration> {
         self.has_own_counts = self.is_restored;
-        let has_controller = |gateway| self.peers.get(&gateway).is_some_and(|peer| now < peer.answer_due);
+        let has_controller = |gateway| self.others.get(&gateway).is_some_and(|other| now < other.answer_due);
         let checks_due = self.through_gateways.tick(cx, &self.remote, has_controller, now);
         let new_verdicts = self.through_gateways.checks.take_changes();
         if !new_verdicts.is_empty() {
@@ -392,20 +398,20 @@ impl PeerExchange {
             return requests;
         }
 
-        for (&gateway, peer) in &mut self.peers {
-            if now < peer.not_before {
-                self.next_run = self.next_run.min(peer.not_before);
+        for (&gateway, other) in &mut self.others {
+            if now < other.not_before {
+                self.next_run = self.next_run.min(other.not_before);
                 continue;
             }
-            if !peer.report_pending
+            if !other.report_pending
                 && let Some(report) = self.proxies.next_report(gateway)
             {
-                peer.report_pending = true;
-                requests.push((gateway, peer.node, PeerRequest::Joined(report)));
+                other.report_pending = true;
+                requests.push((gateway, other.node, PeerRequest::Joined(report)));
             }
-            if !peer.long_poll_pending {
-                peer.long_poll_pending = true;
-                requests.push((gateway, peer.node, PeerRequest::Follow(self.proxies.seen(gateway))));
+            if !other.long_poll_pending {
+                other.long_poll_pending = true;
+                requests.push((gateway, other.node, PeerRequest::Follow(self.proxies.seen(gateway))));
             }
         }
         requests
@@ -427,18 +433,18 @@ impl PeerExchange {
 
 /// Sends a poll, or the answer to one, through the switch.
 fn send_poll(cx: &mut Context, gateway: GatewayId, poll: Poll) {
-    let Some(to) = cx.state.read(|model| Some(model.gateway(gateway)?.unicast)) else { return };
+    let Some(to) = cx.known_state.read(|model| Some(model.gateway(gateway)?.unicast)) else { return };
     let from = SocketAddrV4::new(cx.config.gateway.address, DMUX_PORT);
     if let Ok(frame) = packets::control(from, SocketAddrV4::new(to, DMUX_PORT), &poll.encode()) {
         cx.send(&frame);
     }
 }
 
-/// Calls another controller in a task. The answer returns as a [`PeerMessage`].
+/// Calls another controller in a task. The answer returns as a [`ControllerMessage`].
 fn send_request(cx: &Context, gateway: GatewayId, node: NodeId, request: &PeerRequest) {
     let to_message = match request {
-        PeerRequest::Joined(_) => PeerMessage::ReportAnswer,
-        PeerRequest::Follow(_) => PeerMessage::LongPollAnswer,
+        PeerRequest::Joined(_) => ControllerMessage::ReportAnswer,
+        PeerRequest::Follow(_) => ControllerMessage::LongPollAnswer,
         // Sent by the operator API only.
         PeerRequest::Draw(_) => return,
     };
@@ -459,9 +465,9 @@ mod tests {
 
     const THERE: GatewayId = GatewayId(2);
 
-    fn exchange() -> PeerExchange {
-        let mut exchange = PeerExchange::new(GatewayId(1), Duration::ZERO, 1, PeerServices::default());
-        exchange.peers.insert(THERE, PeerState { node: 5, ..PeerState::default() });
+    fn exchange() -> CountExchange {
+        let mut exchange = CountExchange::new(GatewayId(1), Duration::ZERO, 1, PeerServices::default());
+        exchange.others.insert(THERE, OtherGateway { node: 5, ..OtherGateway::default() });
         exchange
     }
 
