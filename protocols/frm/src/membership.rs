@@ -56,8 +56,8 @@ impl SourceFilter {
         let named = record.sources.iter().copied().collect();
         let mode = if self.excludes { Mode::Exclude } else { Mode::Include };
 
-        // `IsInclude` and `IsExclude` answer a query, and `Include` and `Exclude` change the mode. The joins of earlier
-        // versions name no sources, so they exclude none.
+        // `IsInclude` and `IsExclude` answer a query, and `Include` and `Exclude` change the mode. The joins of IGMPv1,
+        // IGMPv2 and MLDv1 name no sources, so they exclude none.
         match (record.change, mode) {
             // In the mode INCLUDE, a record without sources is a leave. Other lists are added and replace nothing,
             // because a host splits a long list over several reports.
@@ -83,7 +83,7 @@ impl SourceFilter {
 #[derive(Debug)]
 struct Group {
     filter: SourceFilter,
-    /// Sequence number of its last report.
+    /// Sequence number of its last report. A leave forgets it, so a delayed join counts until the group expires.
     sequence: u64,
     /// Number of queries since that report.
     unanswered: u8,
@@ -101,7 +101,7 @@ pub struct Membership {
 
 impl Membership {
     /// Applies a record of the report with this sequence number. Returns the group's new filter, if it has changed.
-    /// `room` is the number of entries that may be added at most.
+    /// `room` is the number of entries that are left under the router's limit for all its hosts together.
     pub fn apply(&mut self, record: &Record, sequence: u64, room: usize) -> Result<Option<SourceFilter>, DropReason> {
         let not_joined = SourceFilter::default();
         let known = self.groups.get(&record.group);

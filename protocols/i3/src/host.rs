@@ -3,6 +3,9 @@
 //! [`Client`], which has the protocol without IO. `dmux client` is something else: the daemon that tunnels this host's
 //! messages to the nearest server.
 //!
+//! An identifier is a *prefix* and a suffix of 128 bits each. Its first 32 bits are its *locator*, which selects the
+//! server that stores its triggers. A host's *name* is the hash of its key, and serves as a prefix.
+//!
 //! ```text
 //!  the application's calls ─┐
 //!  the task that receives ──┼─▶ Shared ─▶ Client ─┬─ output ─▶ `transmit`, to dmux client
@@ -53,7 +56,7 @@ pub struct Shared {
     started: Instant,
     /// Wakes the task of the timers when `client` has become due earlier than that task sleeps.
     wake_timers: Notify,
-    /// The first bits of identifiers that the nearest server stores itself; `None` until a server has answered.
+    /// A locator whose triggers the nearest server stores itself; `None` until a server has answered.
     locator: watch::Sender<Option<u32>>,
     /// The insertions that wait for their answers.
     insertions: Mutex<HashMap<Id, oneshot::Sender<Result<(), Error>>>>,
@@ -173,7 +176,7 @@ impl Host {
         }
     }
 
-    /// The first bits of identifiers that the nearest server stores itself.
+    /// A locator whose triggers the nearest server stores itself.
     pub(crate) fn locator(&self) -> Option<u32> {
         *self.shared.locator.borrow()
     }

@@ -26,7 +26,7 @@ use crate::id::{Id, Name};
 pub const MAX_PAYLOAD: usize = 1376;
 /// Maximum number of identifiers in a stack.
 pub const MAX_STACK: usize = 4;
-/// Maximum number of triggers of one host, and of one prefix.
+/// Maximum number of triggers of one host, and of one prefix (the first half of an identifier).
 pub const MAX_TRIGGERS: usize = 1024;
 /// A host pads its refreshes to this length. That leaves room for the answer, because a server sends no cookie in a
 /// message that is longer than the request.
@@ -155,6 +155,7 @@ pub enum ToHost {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
     pub public_key: [u8; 32],
+    /// In two halves, because serde has no arrays of more than 32 elements.
     signature: [[u8; 32]; 2],
 }
 

@@ -16,7 +16,7 @@ use crate::{Address, DESTINATION, SOURCE, VERSION};
 
 /// Ports of sockets that ask for any.
 const EPHEMERAL_PORTS: RangeInclusive<u16> = 16_384..=u16::MAX;
-/// Ports of services. Sockets that bind or connect to one use a queue that gets three quarters of a full metalink.
+/// Ports of services. Sockets that bind or connect to one use a queue that is sure of 3/4 of the metalink's rate.
 const SERVICE_PORTS: RangeInclusive<u16> = 1..=1023;
 /// Length of an address in the header: a host's number (4) and a port (2).
 const ADDRESS_LEN: u16 = 6;

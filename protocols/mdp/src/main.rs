@@ -64,6 +64,7 @@ fn daemon(endpoint: Endpoint, host: u32) -> io::Result<()> {
     thread::spawn(move || {
         announce(&endpoint).inspect_err(|error| eprintln!("mdp: the host is not announced: {error}"))
     });
+    // `serve` returns only with an error, so there is no value to match.
     match daemon.serve(&mut Ports::new(host))? {}
 }
 
@@ -105,6 +106,7 @@ fn echo(endpoint: &Endpoint, port: u16) -> io::Result<()> {
 
 fn send(endpoint: &Endpoint, to: Address, text: &str) -> io::Result<()> {
     let socket = Socket::bind(endpoint, NAME, 0)?;
+    // A connected socket receives only from this address.
     socket.packets.connect(&to.to_string())?;
     socket.packets.set_read_timeout(Some(INTERVAL))?;
 

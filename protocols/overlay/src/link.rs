@@ -3,7 +3,7 @@
 //! with a handshake, and then has one session until the mesh drops the link. A session's datagrams have this form:
 //!
 //! ```text
-//!  1 │ counter (8) │ encrypted frame │ tag (16)
+//!  SEALED (1) │ counter (8) │ encrypted frame │ tag (16)
 //! ```
 //!
 //! A frame carries a packet, updates or an acknowledgement. *Packets* are the hosts' data, and are sent once. *Updates*
@@ -89,7 +89,8 @@ pub struct Link<Update> {
     send_at: Duration,
     /// Judges the neighbour by its silence.
     liveness: Liveness,
-    /// The neighbour has begun a handshake while it was suspect, so it has probably restarted.
+    /// The neighbour has begun a handshake while it was suspect, so it has probably restarted. This is final: the
+    /// mesh drops the link, and only a new link can have the next session.
     has_restarted: bool,
 }
 
@@ -112,7 +113,8 @@ struct Session<Update> {
 }
 
 impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
-    /// `nonce` must be random. A link has at most one session. `None` if the public key is invalid.
+    /// `nonce` is for the handshake, and must be random. A link has at most one session. `None` if the public key is
+    /// invalid.
     pub fn new(
         now: Duration,
         protocol: Protocol,
@@ -179,7 +181,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         Ok(match frame {
             Frame::Packet => Received::Packet(rest),
             Frame::Updates { sequence, updates } => {
-                // Repeated updates are acknowledged, too.
+                // An acknowledgement is due at once, also for updates that are repeated or out of order.
                 self.send_at = now;
                 if sequence != session.expected {
                     return Ok(Received::Nothing);
@@ -215,7 +217,8 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
             round_at: None,
         });
 
-        // After a response of Noise, the neighbour's session begins with the first sealed datagram.
+        // Only the handshake of the release before 0.1.1 ends with an answer. After a response of Noise, the
+        // neighbour's session begins with the first sealed datagram, so an acknowledgement is sent.
         answer.or_else(|| session.seal(&Frame::<Update>::Ack(0), &[])).map(Received::Established)
     }
 

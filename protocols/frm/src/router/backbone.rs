@@ -70,7 +70,7 @@ pub struct Backbone {
     is_configured: bool,
     pub mesh: Mesh<Update>,
     pub routing: Routing,
-    /// Changes with each new tree, so that trees have different false positives.
+    /// The seed of the hashes in a tree. It changes with each new tree, so that trees have different false positives.
     salt: u64,
 }
 
@@ -79,6 +79,7 @@ impl Backbone {
     pub fn new(own: Domain, key: SigningKey, configured: &[Domain], mut random: StdRng) -> Self {
         let is_configured = !configured.is_empty();
         let salt = random.next_u64();
+        // The mesh accepts routers that it has not selected only while it has fewer neighbours than this.
         let accepts_below = if is_configured { ONLY_WANTED } else { MAX_NEIGHBOURS };
         let mut mesh = Mesh::new(SESSIONS, own, key, accepts_below, random);
         mesh.wanted.extend(configured);
@@ -92,7 +93,7 @@ impl Backbone {
             return;
         }
 
-        // Each router also calls the one with the next address. This ring connects distant groups of routers.
+        // Each router also selects the one with the next address. This ring connects distant groups of routers.
         let mut peers: Vec<_> = peers.iter().filter(|peer| peer.address != self.own).collect();
         // Higher addresses sort first, so the successor of the highest address is the lowest.
         let successor = peers.iter().map(|peer| peer.address).min_by_key(|address| (*address < self.own, *address));
@@ -142,6 +143,7 @@ impl Backbone {
             let first_salt = !self.salt;
 
             // Salts are tried until no false positive takes a stray copy to the hosts of one of the checked domains.
+            // In a larger network the other domains go unchecked, so their hosts may get a packet twice.
             let checked_domains = routes.known_domains(tree::MAX_CHECKED);
             tree::encode(paths, &checked_domains, first_salt)
         });

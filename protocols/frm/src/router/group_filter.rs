@@ -108,6 +108,7 @@ impl GroupFilter {
     /// Sets a page with a [valid id](PageId::page_count). After a change of size the other pages keep their groups
     /// until they are set as well, so that no stream pauses.
     pub fn set(&mut self, id: PageId, page: Arc<Page>) {
+        // Another salt means a restart of the domain's router, or the first page of a new filter. No old bit is valid.
         if id.salt != self.salt {
             *self = Self { salt: id.salt, ..Self::default() };
         }
@@ -133,6 +134,7 @@ impl GroupFilter {
 
     /// The highest bits of a hash select its page.
     fn index(&self, hash: u64) -> usize {
+        // With a single page the shift is by all 64 bits, which `>>` does not allow.
         hash.unbounded_shr(u64::BITS - u32::from(self.order())) as usize
     }
 }

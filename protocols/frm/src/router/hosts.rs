@@ -44,7 +44,7 @@ struct Host {
     /// The first refresh after this time is answered with a query.
     query_at: Duration,
     /// Whether reports are missing, as they are after attaching. Each refresh is then answered with a query, until a
-    /// report arrives.
+    /// report arrives. A host that has joined no tunnelled group sends none, so it is queried each second.
     lacks_reports: bool,
     /// Limits the rate of its joins and leaves.
     records: RateLimiter,
@@ -95,7 +95,8 @@ impl Hosts {
             attached?;
         }
 
-        // Only refreshes keep a host attached, and they need a recent cookie.
+        // Only refreshes keep a host attached, and they need a recent cookie. An `Attach` goes on as a refresh. Other
+        // messages may also have the cookie of the last refresh, however old it is.
         let is_refresh = matches!(request, Request::Refresh { .. } | Request::Attach { .. });
         let found =
             if is_refresh { self.attached.refresh(now, path, cookie) } else { self.attached.get(now, path, cookie) };
@@ -242,7 +243,7 @@ impl Host {
             return Err(DropReason::JoinRate);
         }
 
-        // A gap in the sequence numbers shows that earlier reports were lost.
+        // Reports are numbered from 1. If the one before this has not arrived, `lacks_reports` is set again.
         self.lacks_reports = false;
         self.note_missing_reports(now, sequence.saturating_sub(1));
         self.sequence = self.sequence.max(sequence);

@@ -30,7 +30,7 @@ use crate::DropReason;
 
 /// Bits that an edge sets.
 const HASHES: u64 = 8;
-/// Twice the bits that an edge sets, so that at most half of a filter's bits are ones.
+/// A filter has 16 bits for each edge, twice as many as the edge sets. So at most half of its bits are ones.
 const BYTES_PER_EDGE: usize = 2;
 /// Bounds of a filter's length. Short filters would have few distinct patterns.
 const MIN_FILTER: usize = 16;
@@ -86,7 +86,7 @@ impl Tree {
         bits(edge, self.filter.len()).all(|(byte, bit)| self.filter[byte] & bit != 0)
     }
 
-    /// The tree of these paths, which begin after the first hop.
+    /// The tree of these paths, which begin after the first hop. `trail` is that hop's: the random `a` above.
     fn of(paths: &[&[Domain]], trail: u64) -> Self {
         let edges: BTreeSet<u64> = paths.iter().flat_map(|path| edges(trail, path)).collect();
         let mut filter = vec![0; MIN_FILTER.max(edges.len() * BYTES_PER_EDGE)];
@@ -152,8 +152,10 @@ fn bits(edge: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
 }
 
 /// Merges paths into trees, each with the neighbour that gets it. A neighbour gets several trees if its edges exceed
-/// one filter. Beginning with `salt`, first trails are tried until no false positive leads to the hosts of one of
-/// `domains`.
+/// one filter. Each path begins with a neighbour, and ends with a domain that has members.
+///
+/// A *salt* is the random trail of a tree's first edge. Salts are derived from `salt` until no false positive leads to
+/// the hosts of one of `domains`.
 pub fn encode(paths: Vec<&[Domain]>, domains: &[Domain], mut salt: u64) -> Vec<(Domain, Tree)> {
     let mut trees = Vec::new();
     for branch in branches(paths) {

@@ -54,6 +54,7 @@ struct ProbingCubic {
 
 impl Controller for ProbingCubic {
     fn window(&self) -> u64 {
+        // quinn's times come from tokio's clock, which tests may pause.
         if tokio::time::Instant::from_std(self.sent_at).elapsed() >= OPEN_WINDOW_AFTER {
             u32::MAX.into()
         } else {

@@ -40,7 +40,7 @@ pub struct Dialled {
     pub name: Name,
     /// The private trigger in its last datagram, and the time of that.
     pub private_trigger: Option<(Id, Instant)>,
-    /// Whether a server has reported that its name has no trigger.
+    /// Whether a server has reported that its name has no trigger. Dialling then gives up early.
     pub is_absent: bool,
 }
 
@@ -85,7 +85,8 @@ impl Socket {
     /// Waits until a server answers.
     pub async fn open(host: Host) -> Arc<Self> {
         let private = host.private_id().await;
-        // No answer is awaited, because the nearest server stores this trigger before it forwards the next packet.
+        // `insert` sends its request at once. No answer is awaited, because the nearest server stores this trigger
+        // before it forwards the next packet.
         drop(host.insert(private, Target::Host));
         let own_triggers = Mutex::new(PrivateTriggers { current: private, previous: private });
         Arc::new(Self { host, own_triggers, dialled: Mutex::default() })
@@ -141,6 +142,7 @@ impl AsyncUdpSocket for Socket {
         loop {
             match (ready!(self.host.poll_receive(context)), &mut *self.dialled.lock()) {
                 (Received::Packet { data, .. }, dialled) => {
+                    // Packets without a prefix are skipped, and so are datagrams that are empty or too long.
                     let Some((prefix, datagram)) = data.split_first_chunk() else { continue };
                     let Some(room) = buffer.get_mut(..datagram.len()).filter(|room| !room.is_empty()) else { continue };
                     room.copy_from_slice(datagram);

@@ -76,7 +76,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Opens a stream to the listener's first port.
+    /// Opens a stream to the listener's first port, which is that of its first `--to`.
     pub async fn open(connection: &Connection) -> Result<Self, Failure> {
         Self::open_to(connection, None).await
     }
@@ -164,7 +164,8 @@ impl Stream {
         };
 
         let result = join_directions(outward, inward).await;
-        // Without frames, an early end would look like an orderly one.
+        // Dropping the stream ends it after the data that were sent. With frames, a missing end mark or confirmation
+        // then shows the failure. Without frames, an early end would look like an orderly one.
         if result.is_err() && !has_frames {
             self.abort(ABORTED);
         }
@@ -223,10 +224,12 @@ async fn join_directions(
         sent = &mut outward => match sent {
             Ok(()) => inward.await,
             Err(Failure::Io(_)) => sent,
+            // The other end takes no more data, but its own last data may be on their way.
             Err(_) => sent.and(timeout(LAST_DATA_TIMEOUT, inward).await.unwrap_or(Ok(()))),
         },
         received = &mut inward => match received {
             Ok(()) => outward.await,
+            // The local application takes no more data, but its own last data may still wait to be read.
             Err(Failure::Io(_)) => received.and(timeout(LAST_DATA_TIMEOUT, outward).await.unwrap_or(Ok(()))),
             Err(_) => received,
         },
@@ -250,6 +253,7 @@ async fn send_data(
 ) -> Result<(), Failure> {
     let mut frame = Vec::with_capacity(BUFFER_LEN);
     loop {
+        // This leaves only the room for the length. `read_buf` appends the data, up to the capacity.
         frame.resize(LENGTH_LEN, 0);
         let length = tokio::select! {
             length = input.read_buf(&mut frame) => length?,

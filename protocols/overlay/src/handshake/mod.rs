@@ -152,7 +152,8 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// Takes the address and the key of each router. `nonce` must be random. `None` if the public key is invalid.
+    /// Takes the address and the key of each router. `None` if the public key is invalid. `nonce` must be random. It
+    /// goes into the hellos of the earlier handshake, and has nothing to do with the AEAD nonces.
     pub fn new(
         protocol: &str,
         (own, key): (Ipv4Addr, &SigningKey),
@@ -160,6 +161,7 @@ impl Handshake {
         nonce: u64,
     ) -> Option<Self> {
         let public_key = VerifyingKey::from_bytes(public_key).ok().filter(|key| !key.is_weak())?.to_montgomery();
+        // Only the earlier handshake needs this Diffie-Hellman value. Noise computes its own.
         let shared = public_key.mul_clamped(key.to_scalar_bytes());
         let context = format!("dmux {protocol} link");
         Some(Self {
@@ -186,7 +188,7 @@ impl Handshake {
         }
     }
 
-    /// Begins a handshake with a new ephemeral key.
+    /// Begins a handshake with a new ephemeral key. The caller keeps it, as the keyring does to replace keys.
     pub fn initiate(&self) -> Option<Initiated> {
         let mut state = self.start(Role::Initiator).ok()?;
         let initiation = next_message(INITIATION, &mut state)?;
@@ -200,6 +202,7 @@ impl Handshake {
         }
 
         let mut state = self.start(Role::Responder).ok()?;
+        // The buffer is for a payload, which these messages do not have.
         state.read_message(initiation.strip_prefix(&[INITIATION])?, &mut [0; TAG_LEN]).ok()?;
         let response = next_message(RESPONSE, &mut state)?;
         Some(Answered { initiation: initiation.to_vec(), response, keys: finished_keys(state)? })
@@ -230,7 +233,7 @@ impl Handshake {
                 if !self.exchanges.admits_one(now, MAX_EXCHANGES) {
                     return None;
                 }
-                // The initiation is kept until a response is authentic.
+                // The initiation is kept until a response is authentic. snow restores its state after a forged one.
                 self.initiated.as_mut()?.state.read_message(body, &mut [0; TAG_LEN]).ok()?;
                 Some(Progress { answer: None, keys: finished_keys(self.initiated.take()?.state) })
             }
