@@ -1,7 +1,7 @@
 //! [`Lan`] runs an [`EndpointCore`] on its access LAN: it does the IO, keeps the clock, and holds each metalink to its
 //! rate.
 //!
-//! It has no task of its own. The client, the protocol router and the endpoint each call it from their run loops:
+//! It has no task of its own. Three *daemons* call it from their run loops: client, protocol router and endpoint.
 //!
 //! ```text
 //!  start ──▶ wait ──▶ delivered? ──▶ proceed ──▶ send_queued ──┐       enqueue ──▶ send_queued
@@ -9,9 +9,9 @@
 //!             └────────────────────────────────────────────────┘
 //! ```
 //!
-//! A *connection* is the state for one configured metanet, and `n` is its position in the configuration. Its packets,
-//! the *metaframes*, travel over a *metalink* while the gateway grants one. `lan/checks.rs` notices when that stops
-//! working.
+//! A *connection* is the state for one configured *metanet*, a virtual network, and `n` is its position in the
+//! configuration. Its packets, the *metaframes*, travel over a *metalink*, a leased link with a reserved rate, while
+//! the gateway grants one. `lan/checks.rs` notices when that stops working, by *checks*: early renewals of the lease.
 //!
 //! The core does no IO. Its methods return [`Action`]s, frames and events, which `perform` sends and reports.
 
@@ -46,7 +46,7 @@ pub enum Checks {
     /// The same, but packets have no other path, such as a client's UDP tunnel. So they stay on a metalink even if
     /// nothing answers.
     WithoutTunnel,
-    /// The kernel moves the packets, so the endpoint sees no answers.
+    /// At intervals, because the kernel moves the packets, so this process does not see whether they are answered.
     Periodic,
 }
 
@@ -217,6 +217,7 @@ impl Lan {
         let now = self.started.elapsed();
         for (n, queue) in self.queues.iter_mut().enumerate() {
             while let Some(Packet { bytes, lane, .. }) = queue.pop(now) {
+                // dmux's own messages are queued in their final form.
                 let finished = if lane == Lane::Own { Some(bytes) } else { finish(bytes) };
                 let Some(metaframe) = finished else { continue };
                 match self.core.metaframe(n, &metaframe) {

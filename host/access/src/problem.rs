@@ -77,12 +77,14 @@ impl ReportedProblems {
         }
 
         let reported = self.metanets.get(&core.metanets().nth(n)?).cloned();
+        // The pending request, such as a claim or a renewal, had to be repeated.
         let is_unanswered = core.unanswered(n).is_some();
         // `core.gateway()` is `None` unless the endpoint is attached.
         match (core.held(n), core.gateway()) {
             (Some(_), _) if is_silent => Some(MetalinkProblem::Silent),
             (Some(_), _) if is_unanswered => Some(MetalinkProblem::NotRenewed),
             (None, None) => Some(MetalinkProblem::NoGateway),
+            // The attachment has worked in untagged frames, but requests travel in the VLAN that the gateway names.
             (None, Some(gateway)) if is_unanswered => Some(MetalinkProblem::NoAnswerInVlan(gateway.provisioned_vid)),
             _ => reported,
         }

@@ -44,8 +44,8 @@ impl Family {
 }
 
 impl Tunnel {
-    /// Uses these service addresses of either family in place of the configured one. Of several sites with one address,
-    /// it uses the nearest.
+    /// Uses these service addresses of either family in place of the configured one. Among several of one family, it
+    /// follows the site that answers probes fastest. That replaces anycast where each site has its own address.
     pub async fn with_services(mut self, all: Vec<SocketAddr>) -> io::Result<Self> {
         self.services = all;
         if self.try_family(Family::Ipv4).await? || self.try_family(Family::Ipv6).await? {
@@ -101,6 +101,7 @@ impl Tunnel {
 
     /// Whether the route to an IPv6 address leads into this tunnel itself.
     fn is_routed_into_tunnel(&self, service: SocketAddr) -> bool {
+        // Only for IPv6 does the client add routes to its device, such as the default route.
         if service.is_ipv4() {
             return false;
         }
@@ -111,6 +112,7 @@ impl Tunnel {
 
     /// Sends to the nearest of these addresses from now on, from a new socket of their family.
     async fn use_nearest_of(&mut self, services: Vec<SocketAddr>) -> io::Result<()> {
+        // The channel begins with the first address. The run loop follows it when probes find a nearer one.
         *self.nearest_site = nearest::follow(services).await?;
         let service = *self.nearest_site.borrow();
 

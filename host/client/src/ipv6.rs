@@ -56,7 +56,11 @@ pub(super) struct Ipv6Client {
 }
 
 impl Ipv6Client {
-    /// Sets the device up for IPv6. `prefixes` are routed to it in addition to the default route.
+    /// Sets the device up for IPv6. `prefixes` are routed to it in addition to the default route. `address` is a
+    /// fixed one, with its prefix length, besides those from advertisements.
+    ///
+    /// Those derive from a secret, so that they stay the same after a restart. The secret comes from the `identity` of
+    /// a machine that has enrolled in a network, and otherwise from the machine id.
     pub(super) fn start(
         device: &mut Device,
         config: &DeviceConfig,
@@ -142,7 +146,8 @@ impl Ipv6Client {
         self.reachability.sent(now);
     }
 
-    /// Handles a packet from the network. Returns whether it is for the kernel.
+    /// Handles a packet from the network. Returns whether it is for the kernel, which gets all but the router's
+    /// advertisements and identification requests.
     pub(super) fn received(&mut self, now: Duration, packet: &[u8]) -> bool {
         let message = router_advertisements::parse(packet, self.link_local);
         let is_from_router = message.is_some();

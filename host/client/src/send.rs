@@ -9,8 +9,9 @@
 //! A *metalink* is a link with a reserved rate to the LAN's gateway. Its packets wait in a fair queue, in which a
 //! [`Lane`] names their flow, and they need no *shim*, the tunnel's header.
 //!
-//! Packets are encrypted only if the tunnel has a session. If a path refuses a packet as too long, the applications'
-//! MTU is reduced.
+//! Packets are encrypted only while there is a *session*: keys from a handshake with the router. Without one, they are
+//! sent in the clear, or dropped if the client requires encryption. If a path refuses a packet as too long, the
+//! applications' MTU is reduced.
 
 use std::io;
 use std::time::Duration;
@@ -95,6 +96,7 @@ impl Tunnel {
     /// for.
     async fn transmit(&mut self, datagrams: Datagrams<'_>, overhead: usize, ecn: Ecn) -> io::Result<()> {
         let exceeded_mtu = if self.uses_metalink {
+            // Only the client's own packets get here, because `send_data` queues data for the metalink itself.
             self.send_by_metalink(datagrams, NO_OVERHEAD, |_| Lane::Own).await
         } else {
             self.send_by_tunnel(datagrams, ecn).await?

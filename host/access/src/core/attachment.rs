@@ -156,6 +156,8 @@ impl EndpointCore {
 
     /// Lets the connections repeat their pending requests, and send those that became due meanwhile.
     fn on_attached(&mut self, now: Now, out: &mut Vec<Action>) {
+        // `failed_attempts` stays until a connection gets an answer, so the pauses grow if the gateway drops each new
+        // attachment at once.
         self.last_answer = now.mono;
         self.set_attached(out);
         self.for_each_connection(now, out, |connection, context| {
@@ -168,6 +170,7 @@ impl EndpointCore {
     fn on_attachment_refused(&mut self, now: Now, refused: &Refused, out: &mut Vec<Action>) {
         let backoff = self.next_backoff();
         let demanded = Duration::from_millis(refused.retry_after_ms.into()).min(MAX_RETRY_AFTER);
+        // A bad cookie is temporary, too, because the next offer brings a new one.
         let is_temporary = matches!(
             refused.code,
             RefusalCode::Busy | RefusalCode::ClusterUnavailable | RefusalCode::Limit | RefusalCode::BadCookie

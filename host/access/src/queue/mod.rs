@@ -107,9 +107,10 @@ impl FairQueue {
         self.shrink_to(self.pacer.bytes_in(MAX_DELAY).clamp(MIN_BACKLOG, MAX_BACKLOG));
     }
 
-    /// Whether an own message may precede the data. A router's answers are own messages, and some routers answer in
-    /// bulk. Those become a flow like any other, so that they starve nothing.
+    /// Whether an own message may precede the data. All that a router returns in direct answer to a packet counts as
+    /// own, and some routers answer in bulk. The excess becomes a flow like any other, so that it starves nothing.
     fn own_lane_has_room(&self) -> bool {
+        // While an excess waits, later messages join it, so that they do not overtake it.
         let has_excess = self.flows.get(&FlowId::OWN_EXCESS).is_some_and(|excess| excess.waiting.bytes > 0);
         self.own.bytes < MAX_OWN_BACKLOG && !has_excess
     }
@@ -203,7 +204,8 @@ impl FairQueue {
         if self.backlog() == 0 { None } else { self.pacer.due() }
     }
 
-    /// Whether the queue is empty and has paid for its last packet, so that a new queue could replace it.
+    /// Whether the queue is empty and the time of its last packet at the rate has passed. A new queue could then
+    /// replace it without exceeding the rate.
     pub fn is_idle(&self, now: Duration) -> bool {
         self.backlog() == 0 && self.pacer.is_idle(now)
     }

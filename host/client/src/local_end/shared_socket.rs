@@ -8,7 +8,7 @@
 //!  further application ─┘          └─ pipe ───── a further tunnel ─────▶ service
 //! ```
 //!
-//! An application counts as running while the kernel lists its UDP socket.
+//! An application counts as running while the kernel lists its UDP socket. *Program* is another word for application.
 
 use std::collections::HashMap;
 use std::io;
@@ -108,7 +108,8 @@ impl SharedSocket {
         }
     }
 
-    /// Whether another application has become the first one since the last call.
+    /// Whether another application has become the first one since the last call. The caller then forgets the last
+    /// packet of the previous one.
     pub(crate) fn take_new_application(&mut self) -> bool {
         std::mem::take(&mut self.has_new_first)
     }
@@ -141,6 +142,7 @@ impl Tunnel {
     /// Starts the tunnel of a further application, if one waits for it.
     pub(crate) fn serve_further_application(&mut self) {
         let Some(application) = self.local_end.application() else { return };
+        // *Events* tell an application the state of its path. A further application gets them if the first one does.
         let has_events = application.has_events();
         let Channel::Socket(shared) = &mut application.channel else { return };
         let Some(Newcomer { address, first_datagram }) = shared.waiting.take() else { return };
@@ -158,6 +160,7 @@ impl Tunnel {
         let until_exit = pass_answers(socket_end, shared.socket.clone(), address, shared.local.port());
 
         let config = TunnelConfig {
+            // The address is not bound again, because the tunnel gets the pipe as its local end.
             programs: Programs::Socket(shared.local),
             // `with_services` replaces this address.
             service: SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0),
