@@ -4,6 +4,8 @@
 //! only its endpoint changes it: operators and other controllers do too, and a *loan* of unused capacity changes a
 //! metalink's rate. This module keeps the state that each endpoint knows, and sends a notice when the real state
 //! differs. A notice with rate 0 says that the metalink has ended.
+//!
+//! A metalink lasts for the time of a *lease*, which its endpoint renews. A changed end of the lease causes no notice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +30,7 @@ pub(super) struct NotifiedMetalinks {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct NotifiedMetalink {
     endpoint: Endpoint,
+    /// The network that the metalink leads to: that of one protocol, of one provider or of any.
     metanet: Destination,
     /// The rate with the loan, bit/s.
     rate: u64,
@@ -64,7 +67,8 @@ impl Attachments {
                 }
             }
         } else {
-            // This is the first call, or the journal does not reach back that far. So any metalink may have changed.
+            // This is the first call, or the model's journal of recent changes does not reach back that far. So any
+            // metalink may have changed.
             touched.extend(model.metalinks_of(self.gateway).map(|metalink| metalink.mli));
             touched.extend(self.notified.metalinks.keys());
         }
@@ -91,6 +95,7 @@ impl Attachments {
             }
             before
         } else {
+            // The count of failed proofs of a move (`moves.rs`) must not pass to the next metalink with this number.
             self.wrong_guesses.forget(mli);
             self.notified.metalinks.remove(&mli)?
         };
@@ -114,6 +119,8 @@ impl Attachments {
     }
 
     /// A notice without a change, which the endpoint answers with a renewal. `None` while it has a request under way.
+    ///
+    /// It is sent to a quiet endpoint, to find out whether the endpoint's frames still arrive.
     #[doc(hidden)]
     pub fn reminder(&self, now: Now, metalink: &Metalink) -> Option<Effect> {
         if self.pending.has_request_for(metalink.endpoint, metalink.metanet, metalink.mli) {

@@ -85,7 +85,8 @@ impl Model {
         Ok(Reply::Done)
     }
 
-    /// Removes a gateway that has neither registrations nor access links, with all that refers to it.
+    /// Removes a gateway that has neither registrations of routers nor access links (LANs), with all that refers to it.
+    /// An unused id counts as removed already, so the command can be repeated.
     pub(super) fn remove_gateway(&mut self, at: u64, id: GatewayId) -> Result<Reply, Refusal> {
         let is_of_peer = self.foreign_gateway(id).is_some();
         if is_of_peer {
@@ -122,7 +123,8 @@ impl Model {
         Ok(Reply::Done)
     }
 
-    /// Starts or ends an operator's draining of a gateway.
+    /// Starts or ends an operator's draining of a gateway: it withdraws its anycast prefixes, so that clients use other
+    /// gateways.
     pub(super) fn drain_gateway(&mut self, id: GatewayId, draining: bool) -> Result<Reply, Refusal> {
         self.known_gateway(id)?;
         let drained = &mut self.state.drained;
@@ -134,7 +136,7 @@ impl Model {
     }
 
     /// Makes a node the only writer of a gateway's switch, under a new epoch. A repeated claim gets the same epoch
-    /// again.
+    /// again. `claim` is a random number that tells a repetition from the claim of a restarted controller.
     pub(super) fn claim_switch(&mut self, gateway: GatewayId, node: NodeId, claim: u64) -> Result<Reply, Refusal> {
         self.check_gateway_node(gateway, node)?;
         let epoch = match self.state.owners.get(&gateway) {
@@ -164,6 +166,8 @@ impl Model {
                 continue;
             }
             if let Some(old) = self.state.latencies.get(&(from, to)) {
+                // A slightly older time stamp is from a retried command. A much older one counts, because it means that
+                // the gateway's clock was set back.
                 let is_late_retry = at < old.measured_at && old.measured_at - at <= Latency::MAX_RETRY_DELAY_MS;
                 if is_late_retry || !old.is_news(sample) {
                     continue;

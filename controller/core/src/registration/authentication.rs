@@ -1,8 +1,11 @@
 //! Authenticates the keepalives and deregistrations of routers. The handlers in `requests` call it first.
 //!
 //! These messages have no certificates. They are signed with the key of the router's registration, and have a rising
-//! sequence number. Verifying a signature is costly, and a datagram's source may be forged, so the sender may have to
-//! prove its address first:
+//! sequence number, which follows the router's clock in µs. A *session* is what this gateway knows about one of its
+//! routers beyond the replicated registration, such as the last sequence number.
+//!
+//! Verifying a signature is costly, and a datagram's source may be forged, so the sender may have to prove its address
+//! first:
 //!
 //! - A *cookie* is a value that the gateway has sent to the source in a *challenge*. A source that repeats it is
 //!   *proven*. So is a call of the operator API, which has a connection.
@@ -40,6 +43,7 @@ pub(super) enum Authentication {
 /// A keepalive or a deregistration as it was received.
 #[derive(Clone, Copy)]
 pub(super) struct SignedMessage<'a> {
+    /// The purpose of the signature, so that a signed keepalive cannot pass as a deregistration.
     pub(super) domain: Domain,
     pub(super) body: &'a [u8],
     pub(super) signature: &'a [u8],
@@ -68,7 +72,9 @@ impl Registrar {
             return Authentication::NotRegistered { body };
         };
         if let Some(fingerprint) = view.revoked(&registration.chain) {
-            // A registration that the cluster still has keeps its session, because this gateway has to expire it.
+            // The revoked certificate may be known only to the session: the cluster has removed the registration, or it
+            // is in a *postponed* change, one that is held back because the router flaps. A registration that the
+            // cluster still has keeps its session, because this gateway has to expire it.
             if view.registration(&key).is_none() {
                 self.sessions.revoke(key, fingerprint);
             } else {

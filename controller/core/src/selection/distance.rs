@@ -84,6 +84,7 @@ fn distance(model: &Model, local: &LocalState, to: GatewayId) -> Distance {
         return Distance::Own;
     }
 
+    // `local.rtts` includes the penalty for loss already.
     let path_us = match local.rtts.get(&to) {
         Some(rtt) => Some(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
         // Without an own measurement, the source that the cluster keeps up to date comes first. `by_coordinates` is

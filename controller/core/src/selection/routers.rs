@@ -1,8 +1,10 @@
 //! Step 2 of selection: the router for each client.
 //!
-//! Clients are hashed to buckets, and each bucket belongs to a router at the gateways of step 1. [`Pool`] has the
-//! routers that may share the buckets, and [`Members::assign_buckets`](super::Members::assign_buckets) distributes
-//! them.
+//! Step 1 (`gateways.rs`) yields a `Choice`: the best gateway, and in `Choice::pool` all *gateways* that share the
+//! clients. A [`Pool`], in contrast, has the *routers* at those gateways.
+//!
+//! Clients are hashed to buckets, and each bucket belongs to one of these routers, its *owner*.
+//! [`Members::assign_buckets`](super::Members::assign_buckets) distributes the buckets.
 //!
 //! A destination, which is a pair of protocol and provider, has two sets of buckets in the switch, called
 //! [sides](Side). The *active* side is in use, and leads to the chosen gateways. The *standby* side leads to the backup
@@ -16,7 +18,8 @@ use std::collections::BTreeMap;
 use super::{BucketOwners, Choice, LocalState, OwnerStatus, Pool, SelectionState, Side};
 use crate::model::{Destination, Model, RegistrationKey};
 
-/// Whether a router that has clients of a destination still serves it.
+/// Whether a router that has clients of a destination still serves it. One that is silent or suppressed for flapping
+/// counts as gone.
 pub fn owner_status(model: &Model, local: &LocalState, destination: Destination, key: &RegistrationKey) -> OwnerStatus {
     let Some(registered) = model.registration(key) else { return OwnerStatus::Gone };
     let registration = &registered.registration;
@@ -35,8 +38,9 @@ pub fn owner_status(model: &Model, local: &LocalState, destination: Destination,
 /// Step 2 of selection: assigns the buckets of a destination to routers at its gateways, and those of the standby side
 /// to routers at the backup. Routers keep their buckets as far as their shares allow.
 ///
-/// `pools` has the pools of both sides, by number. They are reused by the next call, so that its cost depends on the
-/// changes only; without them, all routers are read from the model.
+/// `pools` caches the pools of both sides between calls, indexed by `Side::number`, so that the cost depends on the
+/// changes only. The caller must first report each changed router to them (`Pool::update_router`). A missing pool is
+/// built from the model.
 pub fn assign_routers(
     model: &Model,
     local: &LocalState,
@@ -48,7 +52,8 @@ pub fn assign_routers(
     let buckets = model.config().buckets(destination.protocol);
     let status = |key: &RegistrationKey| owner_status(model, local, destination, key);
     let no_owners = BucketOwners::default();
-    // The owners from which the assignment for some gateways continues. `choice.pool` lists those gateways.
+    // The owners from which the assignment for a choice continues: those of the standby side if its gateways were the
+    // backup, else those of the active side.
     let previous_owners = |choice: &Choice| previous.map_or(&no_owners, |previous| previous.memory(&choice.pool));
     let mut old_pools = std::mem::take(pools);
     let mut owners = <[BucketOwners; 2]>::default();
@@ -61,7 +66,8 @@ pub fn assign_routers(
         None => Side::default(),
     };
 
-    // A router that no longer drains gets its buckets back.
+    // `leaving` maps buckets to the draining routers that have lost them. A router that no longer drains gets its
+    // buckets back.
     let were_draining = previous.iter().flat_map(|previous| &previous.leaving);
     let returned: Vec<_> = were_draining.filter(|(_, key)| status(key) == OwnerStatus::Serves).collect();
 
@@ -69,6 +75,7 @@ pub fn assign_routers(
     owners[side.number()] = if returned.is_empty() {
         active.assign_buckets(previous_owners(&choice), buckets)
     } else {
+        // The pool would skip the assignment if its members are unchanged, but here the previous owners have changed.
         active.members().assign_buckets(&previous_owners(&choice).with_owners(returned), buckets)
     };
     pools[side.number()] = Some(active);

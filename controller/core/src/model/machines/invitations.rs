@@ -1,8 +1,8 @@
 //! Invitations, and who may have their tokens.
 //!
-//! An operator makes an *invitation*, and gets a secret *token* for it. A machine that presents the token joins the
-//! network, and gets the invitation's *grants*: the roles that it may have. The cluster stores only the hash of the
-//! token, which is the invitation's id.
+//! An operator makes an *invitation*, and gets a secret *token* for it. A *machine* is a host that presents the token
+//! and its own key. It joins the network, and gets the invitation's *grants*: the roles that it may have, such as that
+//! of a gateway. The cluster stores only the hash of the token, which is the invitation's id.
 //!
 //! A token admits any new key. So revoking or removing a machine is worth nothing unless the tokens that it may have
 //! end with it. [`MachinesState::may_have_token`] decides which those are. If in doubt, it ends too many.
@@ -100,11 +100,12 @@ impl MachinesState {
         self.token_holders.remove(id);
     }
 
-    /// Ends the invitations that users of a gateway's local API have made.
+    /// Ends the invitations that users of a gateway's local API have made. This is part of removing the gateway.
     pub(super) fn withdraw_made_at(&mut self, gateway: GatewayId) {
         let made_there = self.token_holders.iter().filter(|(_, holders)| holders.maker == TokenMaker::Gateway(gateway));
         let ids: Vec<_> = made_there.map(|(id, _)| *id).collect();
         for id in ids {
+            // A used-up invitation stays, as in `invitations_known_to`.
             if self.invitations.get(&id).is_some_and(|invitation| invitation.uses_left > 0) {
                 self.withdraw_invitation(&id);
             }

@@ -1,5 +1,5 @@
-//! Collects the refusals of what a peer, another operator's cluster, sends: its messages, and the routers and gateways
-//! that it *exports*, and has the cluster count them.
+//! Counts how often this cluster refuses something from a *peer*, another operator's cluster: a message, or a router or
+//! gateway that the peer *exports*.
 //!
 //! The counts are replicated so that an operator sees them at any controller. A peer can cause refusals at any rate, so
 //! they are written in batches.
@@ -19,6 +19,7 @@ const WRITE_EVERY: Duration = Duration::from_secs(1);
 pub struct RefusalLog {
     /// The number of each reason, with the last text.
     pending: BTreeMap<Reason, (u64, String)>,
+    /// The earliest time of the next write, on the monotonic clock.
     next_write: Duration,
 }
 
@@ -49,7 +50,7 @@ impl RefusalLog {
         }
     }
 
-    /// The change that counts the pending refusals, if one is due.
+    /// The change that counts the pending refusals, if one is due. They are forgotten here, even if the write fails.
     pub fn take(&mut self, now: Now, peer: &PeerCluster) -> Option<PeeringChange> {
         if self.pending.is_empty() || now.mono < self.next_write {
             return None;
