@@ -16,7 +16,7 @@ use crate::topology::{ACCESS_LINK, Site, gateway};
 
 /// Rate of each endpoint's metalink, bit/s.
 pub const RATE: u64 = 15_000_000;
-/// Capacity of an access link: one metalink and 1 bit/s, so that a leaked metalink leaves no room for the next one.
+/// Capacity of an access link: just above one metalink's rate, so that a leaked one leaves no room for the next.
 const CAPACITY: u64 = RATE + 1;
 /// An access link offers a short and a long lease. Runs in which endpoints crash request the short one, so that a dead
 /// endpoint's metalink ends within the run.

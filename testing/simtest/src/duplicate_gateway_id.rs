@@ -28,12 +28,14 @@ const OBSERVATION_S: u32 = 15;
 pub async fn a_gateway_id_is_copied(seed: u64) -> Result<(), Failure> {
     let mut run = settled_cluster(seed).await?;
     let site = site_of_seed(seed);
+    // Node ids begin at 1, so this is the first free one.
     let mut copy = run.nodes[site].copy_with_id(SITES as u64 + 1);
     let outcome = join_and_hand_over(&mut run, site, &mut copy).await;
     attach_log(seed, &run, outcome).await
 }
 
 async fn join_and_hand_over(run: &mut Run, site: Site, copy: &mut Node) -> Result<(), String> {
+    // A new cluster raises its format version only after its start.
     wait_for_format_16(run).await?;
     let owner = run.nodes[site].id();
 
@@ -75,6 +77,7 @@ async fn join_and_hand_over(run: &mut Run, site: Site, copy: &mut Node) -> Resul
 /// # Errors
 /// The condition that did not hold.
 pub async fn a_gateway_is_taken_back(seed: u64) -> Result<(), Failure> {
+    // The controllers start as the release of that version. None restarts here, so none is upgraded.
     let mut run = settled_cluster_with(seed, Setup { upgrade: Some(Level::V15), ..Setup::PLAIN }).await?;
     let site = site_of_seed(seed);
     let outcome = take_over(&mut run, site).await;
@@ -87,7 +90,8 @@ async fn take_over(run: &mut Run, site: Site) -> Result<(), String> {
     let store = run.nodes[site].store().ok_or("its controller is off")?;
     let known = store.read(|state| state.gateway(id).cloned()).ok_or("it has not announced its epoch")?;
 
-    // These are the commands that a controller of that version with the copied id would propose.
+    // These are the commands that a controller of that version with the copied id would propose: the first replaces
+    // the gateway's record, and the second obtains an epoch. Another site's node stands in for that controller.
     let node = run.nodes[(site + 1) % SITES].id();
     let copied = Gateway { name: "copied".into(), unicast: Ipv4Addr::new(192, 0, 2, 99), node, ..known.clone() };
     for takeover in
@@ -101,6 +105,7 @@ async fn take_over(run: &mut Run, site: Site) -> Result<(), String> {
 
     wait(run, Duration::from_secs(2)).await?;
     check_owner(run, site, owner)?;
+    // Both commands must be undone: the record is as before, and the latest epoch is the original node's.
     let store = run.nodes[site].store().ok_or("its controller is off")?;
     if store.read(|state| state.gateway(id) != Some(&known) || state.owner(id).is_none_or(|now| now.node != owner)) {
         return Err(format!("gateway {id} is not what it was"));

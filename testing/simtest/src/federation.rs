@@ -126,7 +126,8 @@ fn failure_at_start(seed: u64, world: &World, what: String) -> Failure {
 /// The violated condition.
 pub async fn run_federation(seed: u64, prints_log: bool) -> Result<Report, Failure> {
     let clusters = if seed.is_multiple_of(2) { 2 } else { 3 };
-    // These runs are about the routers, which the clusters share, so the other services are off.
+    // These runs are about the routers, which the clusters share, so the other services are off. Few hash buckets
+    // keep the tables small, and the runs fast.
     let setup = Setup { clusters, endpoints: false, group: None, upgrade: None, buckets: 16, ..Setup::draw(seed) };
     let world = World::new(seed, clusters * CLUSTER_SITES, setup, prints_log);
     world.log(|| format!("{:?}", world.setup()));
@@ -176,6 +177,7 @@ async fn two_clusters(seed: u64) -> Result<Run, Failure> {
     }
 
     let settled = async {
+        // The controllers run already. This starts the checks of the invariants.
         run.start().await?;
         wait(&mut run, Duration::from_secs(8)).await?;
         run.settle().await?;
@@ -210,6 +212,7 @@ async fn holds_throughout(
     holds: impl Fn(&Run) -> bool,
 ) -> Result<(), String> {
     let end = run.world.now() + time;
+    // The wait ends at the first violation or at the end of the time. The last line tells which it was.
     until(run, time + POLL_INTERVAL, what, |run| !holds(run) || run.world.now() >= end).await?;
     if holds(run) { Ok(()) } else { Err(format!("{what}: not all the time")) }
 }
@@ -248,6 +251,7 @@ pub async fn a_peering_breaks(seed: u64) -> Result<(), Failure> {
         let is_used = |run: &Run| site_0_uses(run, NEAR.router);
         holds_throughout(&mut run, EXPIRE_AFTER - Duration::from_secs(1), "the peer's router is used", is_used).await?;
 
+        // Imported routers count as registrations, so only the own one remains.
         let is_gone =
             |run: &Run| site_0_uses(run, FAR.router) && read(run, 0, |model| model.registrations().len()) == Ok(1);
         until(&mut run, Duration::from_secs(20), "the imports expire", is_gone).await?;
@@ -260,7 +264,7 @@ pub async fn a_peering_breaks(seed: u64) -> Result<(), Failure> {
 }
 
 /// Both clusters lose their quorums for longer than imports last. The gateway goes on with the peer's router, and
-/// leaves it when it dies.
+/// leaves it when it dies. The expiry of imports is a write to the replicated state, so it needs a quorum.
 ///
 /// # Errors
 /// The condition that did not hold.
@@ -295,6 +299,7 @@ pub async fn a_guest_is_revoked_by_its_operator(seed: u64) -> Result<(), Failure
             holders(run) == run.nodes.len()
         })
         .await?;
+        // A registration is *own* in the cluster whose gateway has it, even if the router is a guest there.
         let is_own = |site| read(&run, site, |model| model.own_registration(&key).is_some());
         let is_at_new_cluster = is_own(0)?;
         let is_at_old_cluster = is_own(NEAR.site)?;

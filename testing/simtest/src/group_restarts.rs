@@ -2,8 +2,11 @@
 //! sync again, no switch changes its decisions for old or new flows. Nor does a restart of `dmux member`, the daemon by
 //! which a server stays a *member* of the group, end a flow.
 //!
-//! The simulated switches record each update of the tables that decide on flows, so the scenario checks that there is
-//! none. A *site* is one gateway: a switch with its controller. Each server joins at the site near it.
+//! The simulated switches record each update of the tables that decide on flows, so the scenario checks that a
+//! controller's restart causes none. A stopping `dmux member` does cause some: it tells its gateway, and then gets no
+//! new flows, but keeps its old ones for a while. A server that loses its power just falls *silent*.
+//!
+//! A *site* is one gateway: a switch with its controller. Each server joins at the site near it.
 
 use std::time::Duration;
 
@@ -115,6 +118,7 @@ fn take_updates(run: &Run) -> Vec<(Site, Update)> {
 
 /// Restarts a controller, and checks that no switch gets an update until `watched` after its start.
 async fn restart_controller(run: &mut Run, site: Site, watched: Duration) -> Result<(), String> {
+    // Earlier updates have other causes.
     take_updates(run);
     let absence = Duration::from_millis(run.world.net.random_in(0..MAX_ABSENCE_MS));
     run.perform(Fault::CrashController(site)).await?;

@@ -8,8 +8,8 @@
 //!
 //! No clients are simulated. The scenario reads from a switch's tables to which members or gateways it sends new flows.
 //!
-//! A *site* is one gateway: a switch with its controller. The client is at site 0, and the members join at sites 1 and
-//! 2.
+//! A *site* is one gateway: a switch with its controller. The client is at site 0. The members join at site 1, and
+//! later also at site 2. A *rendezvous proxy* is a gateway that collects which gateways have members.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -28,9 +28,9 @@ use crate::topology::{Site, address, gateway_address};
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout of each wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The client's site, which has no members.
+/// The client's site, which has a member only while `FailoverTimes::rendezvous_proxy` is measured.
 const CLIENT: Site = 0;
-/// Numbers of the servers, beyond those of the routers.
+/// Numbers of the servers, beyond those of the routers that run here. Both take their addresses from one series.
 const SERVERS: [usize; 3] = [3, 4, 5];
 
 /// Times for which new flows of a client went to a failed component.
@@ -80,6 +80,7 @@ async fn until_flows_go_to(run: &mut Run, site: Site, to: &[Ipv4Addr]) -> Result
     Ok(run.world.now() - from)
 }
 
+/// `n` is an index into `SERVERS`, not a server's number.
 fn server_address(n: usize) -> Ipv4Addr {
     *address(SERVERS[n]).ip()
 }
@@ -102,7 +103,8 @@ async fn fail_each_part(run: &mut Run) -> Result<FailoverTimes, String> {
 
     let rendezvous_proxy = fail_gateway_without_members(run, group).await?;
 
-    // A client that is routed to another gateway is served at once.
+    // A client that is routed to another gateway is served at once. Nothing needs to fail to measure that: site 2,
+    // which stands for that gateway, must have the entries already.
     let ingress_proxy = until_flows_go_to(run, 2, &[gateway_address(1)]).await?;
 
     // The first member returns at site 2, so two gateways have members. The one that the client's gateway uses fails.
@@ -133,6 +135,7 @@ async fn fail_gateway_without_members(run: &mut Run, group: GroupAddress) -> Res
         }
     }
 
+    // A member at the client's own site is the closest, so it gets all new flows.
     let mut third = Server::start(&run.world, SERVERS[2], CLIENT, group)?;
     let joined_after = until_flows_go_to(run, CLIENT, &[server_address(2)]).await?;
     third.power_off();

@@ -8,10 +8,10 @@
 //! - *Servers* join an anycast *group* as its *members*, and each switch spreads the group's flows over them.
 //! - *Endpoints* on a gateway's LAN lease a *metalink*, which is a reserved share of that LAN.
 //!
-//! Real components: Raft and its log, the model, the controllers' actors with all their state, the routers' state
-//! machines, certificates. Simulated: the network between them, disks that lose unsynced data, clocks, and the switch,
-//! which is a table of entries. Time is tokio's paused clock, and randomness is the thread's seed ([`entropy`]), so a
-//! seed always gives the same run, to the last message.
+//! Real components: Raft and its log (`Store`), the replicated state (the *model*), the controllers' actors with all
+//! their state, the routers' state machines, certificates. Simulated: the network between them, disks that lose
+//! unsynced data (`CrashEngine`), clocks, and the switch, which is a table of entries. Time is tokio's paused clock,
+//! and randomness is the thread's seed ([`entropy`]), so a seed always gives the same run, to the last message.
 //!
 //! ```text
 //!   router ── datagrams ──▶ model switch ──▶ SimulatedController ── proposals ──▶ Store ── calls ──▶ other stores
@@ -21,9 +21,10 @@
 //! ```
 //!
 //! A *site* has one switch and one controller, whose machine is a `Node`. The `World` holds what all machines share. A
-//! `Run` owns the machines, applies faults at their times, and checks the invariants. A cluster is *settled* when all
-//! that must hold after the last fault holds. [`run()`] draws its faults from the seed; the other exported functions
-//! are *scenarios*, each with a fixed sequence of events. The tests in `tests/it` call both with many seeds.
+//! `Run` owns the machines, applies faults at their times, and checks the invariants. A cluster is *settled* when its
+//! controllers agree and all its switches are in sync. [`run()`] and `run_federation` draw their faults from the seed;
+//! the other exported functions are *scenarios*, each with a fixed sequence of events. The tests in `tests/it` call
+//! both kinds with many seeds.
 //!
 //! An `Err(String)` in this crate is the text of a condition that did not hold. It ends the run as a [`Failure`].
 

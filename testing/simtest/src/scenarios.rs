@@ -48,6 +48,7 @@ pub(crate) async fn settled_cluster_with(seed: u64, setup: Setup) -> Result<Run,
 /// The same in an existing world.
 pub(crate) async fn settled_cluster_in(seed: u64, world: Arc<World>) -> Result<Run, Failure> {
     let mut run = Run::new(&world);
+    // The last one is `LATE_ROUTER`, which a scenario starts if it needs it.
     for n in 0..=SITES {
         run.routers.push(Router::new(world.clone(), n, n % SITES));
     }
@@ -170,6 +171,7 @@ async fn revoke(run: &mut Run, n: usize, place_in_chain: usize, through: Site) -
 }
 
 async fn revoke_and_restore(run: &mut Run) -> Result<(), String> {
+    // Each router has a provider's certificate of its own, so each revocation affects one router.
     let fingerprints = [revoke(run, 0, PROVIDER_KEY, 1).await?, revoke(run, 1, OWN_KEY, 2).await?];
 
     // The routers continue to register, and a restarted controller must also refuse them.
@@ -193,8 +195,8 @@ async fn revoke_and_restore(run: &mut Run) -> Result<(), String> {
     run.settle().await.map(|_| ())
 }
 
-/// A controller loses its disk. It cannot take part under its old id, with any start options; a replacement with a new
-/// id can, and no acknowledged write is lost.
+/// A controller loses its disk. It cannot take part under its old id; a replacement with a new id can, and no
+/// acknowledged write is lost.
 ///
 /// # Errors
 /// The condition that did not hold.

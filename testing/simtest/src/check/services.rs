@@ -6,6 +6,8 @@
 //! A *site* is one gateway: a switch with its controller. A switch sends a new flow to a *target*: one of the members
 //! that have joined at its site, or another gateway, whose switch then selects a member. A controller *checks* its own
 //! members by probes. A switch whose controller is off goes on forwarding, so its members are *unchecked*.
+//!
+//! Controllers need time to react, so each finding is a `TemporaryViolation`: it fails the run only if it lasts.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -21,8 +23,9 @@ use crate::node::Node;
 use crate::topology::{self, ACCESS_PORT, SERVERS, Site};
 use crate::world::World;
 
-/// Maximum time without a live member, from the last restart or change of a server. It stands above the sum of a long
-/// poll's timeout (12 s) and the silence after which a gateway's members are unchecked (10 s).
+/// Maximum time without a live member, from the last restart or change of a server. It stands above the sum of the
+/// time until another controller's member counts are overdue (12 s), and the silence after which that gateway's members
+/// are unchecked (10 s).
 pub(super) const SERVED_WITHIN: Duration = Duration::from_secs(25);
 
 /// The sites at one moment.
@@ -83,6 +86,7 @@ impl<'a> Sites<'a> {
         site_of_live_server(self.world, server).is_some_and(|home| self.world.net.is_lossless(site, home))
     }
 
+    /// Follows the flows that the switch of `from` tunnels to that of `to`.
     fn answered_through(&self, from: Site, to: Site) -> Answered {
         let members = targets(self.world, to, Arrival::InTunnel);
         let live = members.iter().filter(|member| self.answers(to, **member)).count();
@@ -130,6 +134,8 @@ impl<'a> Sites<'a> {
             let has_checked = self.can_use_checked_member(site);
             let has_unchecked = self.can_use_unchecked_gateway(site);
             for DeadEnd { target, is_undetectable } in self.dead_ends(site) {
+                // A checked member must be preferred to any dead end. An unchecked gateway can be preferred only to one
+                // that the controller is able to detect.
                 if has_checked || (has_unchecked && !is_undetectable) {
                     let restarts = self.describe_restarts();
                     texts.push(format!(
@@ -156,8 +162,10 @@ impl<'a> Sites<'a> {
 
     /// Whether the group has an IPv6 address, and a site's switch lacks an entry for that.
     fn drops_ipv6_clients(&self, site: Site) -> bool {
+        // The model stores a group's IPv6 address under its IPv4 address, and a run has only one group.
         let ipv4_address = self.nodes[site].read_serving_state(|model| Ipv6View(model).given().keys().next().copied());
         let Some(ipv4_address) = ipv4_address.flatten() else { return false };
+        // The switch must also accept the clients that each known gateway tunnels to it.
         (0..self.nodes.len()).any(|from| self.knows(site, from) && !serves_ipv6(self.world, site, ipv4_address, from))
     }
 
@@ -182,6 +190,7 @@ impl<'a> Sites<'a> {
         let mut violations = Vec::new();
         for &site in &self.operational {
             let Some(endpoint) = endpoints.get(site) else { continue };
+            // The path from a site to itself stands for its LAN.
             if endpoint.is_running()
                 && self.world.net.is_lossless(site, site)
                 && self.is_metalink_broken(site, endpoint)
