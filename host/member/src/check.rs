@@ -125,7 +125,8 @@ impl Check {
         }
     }
 
-    /// The question by UDP that the server answers at its own port, if the check has one.
+    /// The question by UDP that the server answers at its own port, if the check has one. The gateway repeats it in its
+    /// own checks of the server.
     pub fn udp_question(&self) -> Option<Vec<u8>> {
         match self {
             Self::Udp { port: None, exchange } if !exchange.send.is_empty() => Some(exchange.send.clone()),

@@ -40,8 +40,9 @@ enum Request {
     /// From the group's address.
     #[default]
     Direct,
-    /// From the server's own address. It changes no existing member, and adds a new one as a backup, because gateways
-    /// accept packets from the group's address only while the group has members.
+    /// From the server's own address. It only renews the lease of an existing member. A new server becomes a member,
+    /// because gateways accept packets from the group's address only while the group has members. It is a *backup*,
+    /// which gets clients only if there is no other member.
     Standby,
     /// From the server's own address, for SNAT.
     Translated,
@@ -50,6 +51,7 @@ enum Request {
 /// The requests of a server that wants DSR.
 #[derive(Debug, Default)]
 pub struct DirectReturn {
+    /// The kind of the next request. Until `on_answer`, also that of the request whose result is awaited.
     next: Request,
     /// Whether a direct request has ever been answered.
     has_ever_worked: bool,
@@ -66,8 +68,8 @@ pub struct DirectReturn {
 impl DirectReturn {
     /// The most requests until one has a result, if the gateway answers all that reach it and challenges each.
     ///
-    /// Each answered standby request takes three: a direct one, a challenged one and its repetition. The last two are
-    /// the join with SNAT.
+    /// A *challenge* is an answer that demands the request again, with a cookie. After the first timeouts, each round
+    /// takes three requests: a standby one, its repetition, and an unanswered direct one. The join with SNAT takes two.
     pub const MAX_REQUESTS: u32 = MAX_TIMEOUTS + 3 * MAX_STANDBY_ANSWERS + 2;
 
     /// Whether the next request has to be sent from the group's address.
@@ -105,7 +107,8 @@ impl DirectReturn {
         self.next == Request::Standby
     }
 
-    /// Handles the answer to that request, `None` after a timeout. Returns what it means for the membership.
+    /// Handles the answer to a request of the kind `next`, `None` after a timeout. Returns what it means for the
+    /// membership.
     pub fn on_answer(&mut self, answer: Option<Answer>) -> Option<Answer> {
         match (self.next, &answer) {
             (Request::Direct, Some(_)) => *self = Self { has_ever_worked: true, ..Self::default() },
@@ -140,6 +143,7 @@ impl DirectReturn {
             self.is_dropped = true;
         }
 
+        // A server with SNAT returns to it after a single unanswered try.
         if self.is_dropped {
             self.next = Request::Translated;
         } else if self.timeouts >= max_timeouts {

@@ -9,8 +9,8 @@ use std::net::Ipv4Addr;
 
 use dmux_nftables::{Expression, Hook, OwnedRule};
 
-/// Maximum segment size that fits the tunnel on links of 1,500 bytes, without the IPv4 and TCP headers. Gateways use
-/// the same (`TUNNEL_MSS` in p4src).
+/// Maximum segment size that fits the tunnel on links of 1,500 bytes, without two IPv4 headers and that of TCP.
+/// Gateways use the same (`TUNNEL_MSS` in p4src).
 const TUNNEL_MSS: u16 = 1440;
 /// `saddr` of `struct iphdr`.
 const SOURCE_ADDRESS: Expression<'_> = Expression::NetworkHeader { offset: 12, length: 4 };

@@ -9,9 +9,11 @@
 //!
 //! A registration takes two round trips. The gateway answers the first, unsigned request (the *greeting*) with a
 //! *challenge*, which contains a cookie. The second request repeats the cookie, and has the router's signature.
+//! A registered router greets again if its draining or its credentials change, or if the gateway is silent or has
+//! forgotten it. All requests go to `config.registration`, an anycast address of the gateways.
 //!
 //! In an *outage*, the router's sink (the part that handles clients' packets) cannot serve clients. A *check* is a
-//! gateway's probe of the router.
+//! gateway's probe of the router. A *provider* is an organisation that runs routers; a client may ask for one.
 //!
 //! This file has the inputs. `requests.rs` builds the messages, `answers.rs` handles their answers, and `deadlines.rs`
 //! handles timeouts.
@@ -73,7 +75,7 @@ pub struct RouterCore {
     unconfirmed_until: Option<Duration>,
     /// Lifetime of registrations, as last sent by a gateway.
     lifetime: Duration,
-    /// Time since which registrations are unanswered.
+    /// Time since which registrations are unanswered, and when that is to be reported next.
     silence: Silence,
     /// Answers to keepalives, for the status.
     path_statistics: PathStatistics,
@@ -352,6 +354,7 @@ impl RouterCore {
             Ok((nonce, kind)) if from == self.config.registration => {
                 let Some(request) = self.attempts.take(nonce) else { return Vec::new() };
                 let round_trip = now.mono.saturating_sub(request.sent_at);
+                // Any answer is a sign of life for the statistics, also if no keepalive is pending.
                 self.path_statistics.returned(now.mono, KEEPALIVE_LENGTH);
                 self.handle_answer(now, kind, round_trip)
             }
@@ -359,7 +362,8 @@ impl RouterCore {
         }
     }
 
-    /// Answers a gateway's check, registered or not: a gateway without a quorum cannot learn of registrations.
+    /// Answers a gateway's check, also while the router only tries to register: a gateway that is cut off from the
+    /// majority of its cluster (the quorum) cannot learn of registrations.
     /// There is no answer during an outage, so that gateways move the clients at once.
     fn answer_check(&self, from: SocketAddrV4, nonce: u64, protocol: u32, length: usize) -> Vec<Action> {
         let is_serving = self.is_active() && self.outage.is_none();

@@ -7,10 +7,12 @@
 //!
 //! An origin is a client's address as the gateway sees it. The inner sink sees a made-up origin for each session in its
 //! place ([`session_origin`]), so each of its packets names the keys with which it must leave. That origin has
-//! the form `Origin::Metalink` with gateway 0, which no gateway has.
+//! the form `Origin::Metalink` with gateway 0, which no gateway has. A real metalink is a client's virtual link on a
+//! gateway's LAN.
 //!
 //! Outgoing packets take two steps, so that the router can queue them while they are in the clear: `unfinished` takes
-//! them from the inner sink, and `finish` encrypts them.
+//! them from the inner sink, and `finish` encrypts them. They come as an `Outgoing`, a batch of datagrams for one
+//! client. Each has `length` bytes, except for the last, and begins with tunnel headers that name the origin.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -98,6 +100,7 @@ impl<S: Sink> Sink for EncryptedSink<S> {
 
         // `session` is `None` for a packet in the clear.
         let origin = session.map_or(delivery.origin, |(id, _packet_counter)| session_origin(id));
+        // The inner sink also gets the real origin, because only that shows which machine has sent the packet.
         let answer = self.sink.packet_of_session(&Delivery { packet, origin, ..*delivery }, outer, delivery.origin);
 
         // A client at a new address also gets a request for a handshake. Only one answer can be returned, so a second
@@ -112,6 +115,7 @@ impl<S: Sink> Sink for EncryptedSink<S> {
 
     fn flush(&mut self) {
         self.sink.flush();
+        // A sink has no timer, so this call after each batch of received datagrams does the periodic work.
         let Some(Encryption { router, renewals }) = &mut self.encryption else { return };
         router.expire(self.started.elapsed());
         if renewals.has_changed().unwrap_or(false)
@@ -124,6 +128,7 @@ impl<S: Sink> Sink for EncryptedSink<S> {
     async fn outgoing(&mut self) -> io::Result<Outgoing> {
         loop {
             let Unfinished { outgoing, content } = self.unfinished().await?;
+            // These come from `queued`, and are ready to be sent: `finish` must not encrypt them again.
             if content == Content::Messages {
                 return Ok(outgoing);
             }
@@ -158,7 +163,7 @@ impl<S: Sink> Sink for EncryptedSink<S> {
         let Ok(Datagram { shim, origin: Some(origin), .. }) = Datagram::parse(&data.payloads) else {
             return Some(data);
         };
-        // The peer that has the client's keys encrypts these.
+        // These go to another router with the same prefix, which has the client's keys and encrypts them.
         if relay::is_relayed(data.gateway, &origin) {
             return Some(data);
         }
@@ -166,6 +171,8 @@ impl<S: Sink> Sink for EncryptedSink<S> {
         if let Some(client) = router.address(&origin) {
             readdress(&mut data, shim, client);
         }
+        // `origin` is still the one from before `readdress`, so it selects the keys. Packets are dropped if their
+        // session has ended, or if they belong to none and encryption is required.
         match router.protect(self.started.elapsed(), &origin, &data.payloads, data.length, TUNNEL_HEADERS_LEN) {
             Protected::Clear => Some(data),
             Protected::Encrypted { payloads, length } => {
@@ -176,6 +183,7 @@ impl<S: Sink> Sink for EncryptedSink<S> {
         }
     }
 
+    /// The path has refused a datagram. The inner sink's packets must leave room for what encryption adds.
     fn too_long(&mut self, longest: usize) {
         self.sink.too_long(longest.saturating_sub(self.last_overhead));
     }

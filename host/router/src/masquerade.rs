@@ -2,6 +2,7 @@
 //!
 //! The clients get private addresses. [`Masquerade`] translates these to the machine's own address (NAT), and
 //! [`Forwarding`] lets the kernel route their packets. Each undoes its changes when it is dropped.
+//! The `dmux` program uses only `Masquerade`: its agent turns forwarding on by itself, with `ClientForwarding`.
 
 use std::fs;
 use std::io;

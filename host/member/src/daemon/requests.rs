@@ -1,6 +1,7 @@
 //! The datagrams between a server and one gateway: each request is repeated until any of its copies is answered.
 //!
-//! `Nearest` calls this for each join, renewal and leave. [`MemberCore`] builds the requests and reads the answers.
+//! A server is a member of an anycast *group*, a load-balanced address and port, for as long as it renews its *lease*.
+//! `nearest.rs` calls this for each join, renewal and leave. [`MemberCore`] builds the requests and reads the answers.
 //! With direct server return, [`DirectReturn`] also chooses the kind of each request, and with it the source address.
 //!
 //! A server with *direct return* answers clients from the group's address. It also joins from that address, to test
@@ -38,12 +39,13 @@ pub(super) enum MemberRequest {
 
 /// The source of requests for direct return.
 pub(super) struct GroupSource {
-    /// Bound to the group's address and the port of the [`GatewaySocket`], which receives the answers.
+    /// Bound to the group's address and the port of the [`GatewaySocket`], which receives the answers: the gateway
+    /// sends them to the server's own address and the request's source port.
     socket: UdpSocket,
     /// The test whether the network passes packets from the group's address. It chooses the kind of each request.
     test: DirectReturn,
-    /// Whether the group's IPv4 address is only a placeholder for its IPv6 address. The network need not pass packets
-    /// from it then, so requests use the server's own address.
+    /// Whether the group has only an IPv6 address, for which dmux makes up an IPv4 one (its *hidden twin*). The network
+    /// need not pass packets from that, so requests use the server's own address.
     is_placeholder: bool,
 }
 
@@ -147,7 +149,8 @@ impl GatewaySocket {
     }
 
     /// Waits for an answer; `None` if it is time to repeat the request. The wait follows the gateway's response times.
-    /// It has no upper limit for a standby request, whose timeout would start the test of direct return again.
+    /// A standby request may wait longer than `REPEAT_AFTER.max`: its timeout resets the test of direct return, which
+    /// would then never end on a slow link.
     async fn await_answer(&mut self, core: &mut MemberCore, is_standby: bool) -> Option<Answer> {
         let asked = self.started.elapsed();
         let usual_wait = self.liveness.response_time().margin(asked).max(REPEAT_AFTER.min);

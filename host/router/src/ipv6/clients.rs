@@ -6,6 +6,9 @@
 //! | identifier | the lower half of the client's link-local address; unknown until the client is *identified* |
 //! | origin | the client's IPv4 address and port, or its metalink; it changes when the client moves |
 //!
+//! A *metalink* is a client's virtual link on a gateway's LAN, in place of a tunnel. A client is identified by the
+//! source address of its router solicitation, or of its answer to the router's *identification request*.
+//!
 //! A new client gets the first free subnet from the hash of its identifier on (linear probing). So it mostly gets the
 //! same subnet after a restart of the router, and from all routers with this prefix. Expired clients stay in the table
 //! until another client needs their subnet.
@@ -52,9 +55,10 @@ pub(super) struct Client {
     /// to no other one.
     pub(super) identifier: Option<Identifier>,
     last_move: Option<Move>,
-    /// Number of consecutive returns to the previous origin, each within [`RETURN_WINDOW`].
+    /// Number of consecutive returns to the previous origin, each within [`RETURN_WINDOW`]. Two machines with one
+    /// identifier look like one client that moves back and forth.
     returns: u8,
-    /// Whether the client has answered an identification request.
+    /// Whether the client has answered an identification request. A solicitation identifies it without that.
     pub(super) has_answered: bool,
     /// Number of requests that were sent only to find out whether it answers.
     pub(super) test_requests: u8,
@@ -107,7 +111,8 @@ impl Client {
         self.last_move.is_some_and(|last| last.from == *origin && now.saturating_sub(last.at) < time)
     }
 
-    /// Whether packets from another origin may take over the client's subnet without identification.
+    /// Whether packets from another origin may take over the client's subnet without identification. Never for a
+    /// peer's client, whose packets this router does not see.
     pub(super) fn may_be_taken_over(&self, now: Duration) -> bool {
         let timeout = if self.has_answered { CLIENT_TIMEOUT } else { UNIDENTIFIABLE_TIMEOUT };
         self.sends_here && now.saturating_sub(self.heard_at) >= timeout

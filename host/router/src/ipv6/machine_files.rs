@@ -63,7 +63,7 @@ impl MachineFiles {
 pub(super) struct Notice {
     pub of_gateways: RouterNotice,
     /// Whether this machine is a gateway. It is read from the local disk, because a compromised gateway could lie about
-    /// it.
+    /// it. The filter of clients' packets then lets them reach anycast groups on this machine and its networks.
     pub is_on_gateway: bool,
 }
 

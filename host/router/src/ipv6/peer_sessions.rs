@@ -1,7 +1,8 @@
 //! The encryption between *peers*: IPv6 routers with the same prefix. Pure; `peers.rs` calls it.
 //!
 //! A [`Mesh`] keeps an encrypted session with each peer in its set `wanted`, and queues the datagrams for that in its
-//! `output`. The peers' public keys come from the gateway's list of routers.
+//! `output`. `peers.rs` sets `wanted`. The peers' public keys come from the gateway's list of routers. All times count
+//! from the creation of the sessions.
 //!
 //! Peers of earlier releases have no encryption, and cannot say so. So a router sends *beacons*, datagrams of one byte,
 //! to each peer without a session. A peer that runs and sends none gets its messages in the clear, unless encryption is
@@ -23,6 +24,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 /// The first byte of all datagrams of sessions. Alone it is a beacon, which needs no list of keys.
+/// Messages in the clear begin with 1 (`peer_messages.rs`).
 const VERSION: u8 = 2;
 const SESSIONS: Protocol = Protocol { name: "ipv6", interval: Duration::from_millis(200) };
 /// Time without a beacon after which a running peer is of an earlier release.
@@ -65,6 +67,7 @@ impl Listener for States {
 /// A router's sessions with its peers.
 #[derive(Debug)]
 pub(super) struct PeerSessions {
+    /// It carries only packets here, so the type of its routing updates is `()`.
     pub mesh: Mesh<()>,
     states: States,
     is_required: bool,
@@ -78,6 +81,7 @@ impl PeerSessions {
     /// `own` and `key` are those of the router. No peer gets messages in the clear if encryption `is_required`. `seed`
     /// must be random.
     pub fn new(own: Ipv4Addr, key: SigningKey, is_required: bool, seed: [u8; 32]) -> Self {
+        // With the limit 0, the mesh accepts no router that is not `wanted`.
         let mesh = Mesh::new(SESSIONS, own, key, 0, StdRng::from_seed(seed));
         Self { mesh, states: States::default(), is_required, registered: None, beacon_at: Duration::ZERO }
     }
@@ -88,7 +92,8 @@ impl PeerSessions {
         self.registered = Some(routers.iter().map(|router| router.address).collect());
     }
 
-    /// Whether the gateway lists no routers, so that no session can come about.
+    /// Whether the gateway lists no routers, so that no session can come about. Beacons then do not delay the fallback
+    /// to the clear.
     fn gets_no_key_list(&self, now: Duration) -> bool {
         self.registered.is_none() && now >= LIST_TIMEOUT
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use dmux_wire::Origin;
 
-/// Packets are dropped after this time. The client's answer takes one round trip, which can be seconds on a congested
-/// link.
+/// After this time, the next `push` drops a packet. The client's answer takes one round trip, which can be seconds on a
+/// congested link.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of all queued packets, bytes, and of those from one origin: one round trip of a fast stream.
 const MAX_BYTES: usize = 16 << 20;

@@ -1,4 +1,5 @@
-//! When the first hop asks a client for its identity. Pure; `from_clients.rs` calls it.
+//! The first hop's requests for a client's identity, and their limits. Pure; `from_clients.rs` decides which packets
+//! cause one.
 //!
 //! The router sends an ICMPv6 request (`identification.rs`), and the source of the answer is the link-local address
 //! that identifies the client. Each method returns the request as the answer to a client's `packet`, or `None` if none
@@ -30,7 +31,7 @@ impl FirstHop {
     /// answer repeats, so the router need not store it. With it, the router learns which prefix the client uses.
     ///
     /// Every second `attempt` has an unknown IPv6 option in place of the echo request. The client's kernel answers that
-    /// with an ICMPv6 error, even if it ignores echo requests.
+    /// with an ICMPv6 error, even if it ignores echo requests. `attempt` is any counter that rises with each call.
     pub(super) fn identify_sender(
         &mut self,
         now: Duration,
@@ -49,7 +50,8 @@ impl FirstHop {
         self.unless_amplifying(now, packet, request)
     }
 
-    /// The cookie by which the answer validates the return path. Zeros if return paths are not validated.
+    /// The cookie by which the answer validates the return path. Zeros if return paths are not validated, as in a first
+    /// hop that belongs to no `TunSink`.
     fn cookie(&self, now: Duration, return_path: &ReturnPath) -> Cookie {
         self.validation.as_ref().map(|validation| validation.cookie(now, return_path)).unwrap_or_default()
     }
@@ -64,7 +66,8 @@ impl FirstHop {
     }
 
     /// Requests the identity of a known client to find out whether it answers at all. One that does not could never
-    /// prove a move, so another origin may take over its subnet after a shorter silence.
+    /// prove a move, so another origin may take over its subnet after a shorter silence. A client that is known from
+    /// its solicitation has not been asked yet.
     pub(super) fn test_whether_client_answers(
         &mut self,
         now: Duration,
