@@ -18,7 +18,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_kit::router::Peer;
-use dmux_overlay::mesh::{Content, Datagrams, Listener, Mesh, Protocol};
+use dmux_overlay::mesh::{Content, Datagrams, Listener, Mesh, ONLY_WANTED, Protocol};
 use ed25519_dalek::SigningKey;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -81,8 +81,7 @@ impl PeerSessions {
     /// `own` and `key` are those of the router. No peer gets messages in the clear if encryption `is_required`. `seed`
     /// must be random.
     pub fn new(own: Ipv4Addr, key: SigningKey, is_required: bool, seed: [u8; 32]) -> Self {
-        // With the limit 0, the mesh accepts no router that is not `wanted`.
-        let mesh = Mesh::new(SESSIONS, own, key, 0, StdRng::from_seed(seed));
+        let mesh = Mesh::new(SESSIONS, own, key, ONLY_WANTED, StdRng::from_seed(seed));
         Self { mesh, states: States::default(), is_required, registered: None, beacon_at: Duration::ZERO }
     }
 
