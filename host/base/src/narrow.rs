@@ -35,7 +35,7 @@ const LOWER_HALF: u8 = 0xf;
 const MAX_HALVES: usize = 512;
 const HALF_LIFETIME: Duration = Duration::from_secs(1);
 
-/// The MTU of a path, as an index of [`LENGTHS`].
+/// The MTU of a path, as an index of `LENGTHS`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Width(u8);
 

@@ -179,7 +179,7 @@ impl Device {
         self.joined.clear();
     }
 
-    /// Reduces the MTU for [`MTU_EXPIRES`], because the path takes no longer packets. The kernel then reports it to the
+    /// Reduces the MTU for `MTU_EXPIRES`, because the path takes no longer packets. The kernel then reports it to the
     /// senders of longer ones.
     pub fn reduce_mtu(&mut self, longest: usize) {
         self.set_path_mtu(longest.min(self.config.mtu.into()));
