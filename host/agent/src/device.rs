@@ -40,7 +40,8 @@ pub(super) struct InnerDevice {
     routed: Vec<Ipv4Prefix>,
     /// This machine's TCP groups whose address the kernel has, which `dmux member --direct` gives it.
     direct_groups: Vec<Ports>,
-    /// At a member: the source address of this machine's packets to the sites.
+    /// At a member: the source address of this machine's packets to the sites. The relay knows by it when the machine
+    /// visits its own group.
     pub uplink_address: Option<Ipv4Addr>,
 }
 
@@ -72,7 +73,8 @@ impl InnerDevice {
         self.uplink_address =
             if own.groups.is_empty() { None } else { map.sites.iter().find_map(|site| kernel::source_to(site.outer?)) };
 
-        // Such a site has the kernel forward its segments to visitors, with the machine's own address as their source.
+        // A site whose switch has no public address has the kernel forward its TCP segments to visitors. Their source
+        // is the machine's own address, which the kernel takes from a device only with `accept_local`.
         if map.has_one_address() {
             // After a failure, the relay's test finds that the kernel does not forward.
             let _ = Sysctl::IPV4_FORWARDING.set(DEVICE);
@@ -99,7 +101,7 @@ impl InnerDevice {
         let sources = groups.iter().map(|group| *group.first.ip()).chain([own]);
         let mut rules: Vec<_> = sources.map(|source| rule(source.into(), AGENT_TABLE)).collect();
         if !groups.is_empty() {
-            // The answers of containers are known by their mark.
+            // A container's answer gets the group's address only after routing, so `firewall::containers` marks it.
             rules.push(marked_rule(Family::Ipv4, AGENT_TABLE));
         }
 

@@ -1,7 +1,8 @@
 //! Packets that exceed a tunnel's MTU travel in parts, because many NATs and firewalls lose IP fragments. Pure.
 //!
 //! A part is an IPv4 fragment inside the tunnel, with protocol 254 and without addresses. Its payload is a piece of the
-//! whole packet, header included. Only an agent that has answered an MTU probe, or has sent one, gets parts.
+//! whole packet, header included. Only an agent that has answered an MTU probe, or has sent one, gets parts. For
+//! any other, such as one of an earlier release, no MTU is known.
 //!
 //! The module `tunnels` splits a packet before it encrypts it, and reassembles the parts after their decryption.
 
@@ -19,6 +20,7 @@ const UNIT: usize = 8;
 const MAX_PACKET: usize = u16::MAX as usize;
 
 /// The parts of a packet, each of at most `mtu` bytes. Their lengths are nearly equal, so that none overtakes another.
+/// Some queues, such as those of dmux's software switch, send small packets first, and reassembly needs the order.
 pub(super) fn split(packet: &[u8], mtu: u16, identification: u16) -> Result<Vec<Vec<u8>>, DropReason> {
     let room = (usize::from(mtu) - IPV4_LEN) / UNIT * UNIT;
     let count = packet.len().div_ceil(room);

@@ -78,7 +78,7 @@ enum Port {
 struct SwitchAddresses {
     /// Gets the packets of clients.
     service: Option<IpAddr>,
-    /// Gets the packets to the groups' ports.
+    /// Gets the packets to the groups' ports. All public groups have this one address, and differ by their ports.
     groups: Option<IpAddr>,
     /// Gets the other messages at the service port, such as those of routers.
     gateway: Option<IpAddr>,
@@ -185,6 +185,7 @@ fn filter(local: IpAddr, ports: &[u16]) -> Vec<SockFilter> {
     program
 }
 
+/// A TCP listener comes from `kept` if systemd has held it across a restart of the agent.
 fn open_port(local: IpAddr, id: PortId, kept: &mut KeptListeners) -> io::Result<Port> {
     if RESERVED_PORTS.iter().any(|ports| ports.contains(&id.number)) {
         return Err(io::Error::other("it is kept for ssh or dmux itself"));
@@ -247,7 +248,8 @@ impl PublicPorts {
         let Selection { wanted, left_out } = Selection::of(&map.public_groups, |id| self.ports.contains_key(&id));
         self.left_out = left_out;
 
-        // The former ports stay bound until the filter has lost them.
+        // The former ports stay bound until the filter has lost them, so that the raw socket never gets the segments of
+        // a program that takes such a port.
         let mut former = std::mem::take(&mut self.ports);
         let mut listening = Vec::new();
         for id in wanted {
@@ -340,7 +342,7 @@ impl PublicPorts {
     }
 
     /// Adds the next datagram, as a packet for the switch. The ports take turns. Ready if it is worth calling again.
-    /// `takes_clients` is false while this site is drained or its switch is silent.
+    /// `takes_clients` is false while an operator has told clients to prefer other sites, or the switch is silent.
     pub fn poll_udp(
         &mut self,
         cx: &mut Context<'_>,
@@ -409,7 +411,7 @@ impl PublicPorts {
         if !is_public || packet.is_fragment {
             return Err(DropReason::NoPublicPort);
         }
-        // Programs of this machine trust packets from it.
+        // Such a packet would reach this machine's own programs, which trust what comes from the machine itself.
         if to.ip().is_loopback() || to.ip().is_unspecified() {
             return Err(DropReason::NoRoute);
         }

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Only a *site*, the machine of a gateway, has the two hops on the right. *Visitors* are the hosts outside the
-//! network. The *map* lists the machines, and changes while the loop runs.
+//! network. The *map* lists the machines, and changes while the loop runs. *Directions* are a map with further facts,
+//! such as the ports of this machine's servers.
 //!
 //! The *cable* is a TAP interface that the gateway's switch uses as a port. A site *with one address* has no address
 //! for its switch, so visitors come to *public ports* at the machine's own. A *member* is a server in an anycast group.
@@ -85,7 +86,7 @@ pub struct Relay {
     /// Whether the cable is the switch's only port. Only then may segments on it exceed the MSS, because all return
     /// here.
     cable_is_only_port: bool,
-    /// The parts of one large segment.
+    /// The ordinary TCP segments into which one large segment is cut. They are not the fragments of the module `parts`.
     parts: Batch,
     scratch: Vec<u8>,
     /// The zero of the core's time.
@@ -395,9 +396,11 @@ impl Relay {
     }
 
     /// Gives the kernel the visitor's segment that a switch has wrapped in IPv4 for a member with direct server return.
+    /// Such a member has the group's address itself, and answers from it.
     fn unwrap_for_kernel(&mut self, tunnel: &mut [u8]) -> Result<(), DropReason> {
         let segment = &mut tunnel[IPV4_LEN..];
         // A server without a NAT sees its own address when it visits its group, and its kernel would drop that packet.
+        // With the spare address in its place, the answer returns to `forward`, which restores the address.
         if Some(Ipv4::parse(segment)?.header.src) == self.kernel.uplink_address {
             rewrite_segment(segment, &mut self.scratch, |header| header.src = SPARE_ADDRESS)?;
         }

@@ -16,6 +16,10 @@
 //! is *disputed* while a site that answers has another list of sites. A *direct member* is a server that has its
 //! group's address itself, and to which a switch tunnels the visitors' packets. *Probes* are requests and answers
 //! between agents, inside their tunnels. The *shim* is dmux's header in the datagrams of clients.
+//!
+//! A *group* is an anycast address that servers, its *members*, share. A *client* tunnels another protocol's packets to
+//! the *service* address, and the switch hands them to that protocol's *router*. Routers and members announce
+//! themselves at the *registration* address. Both addresses are anycast: each site's switch has them.
 
 mod flows;
 mod mtus;
@@ -183,7 +187,8 @@ impl Core {
         self.map = map;
     }
 
-    /// The next tick sends what is new in the orders for tests of the public ports.
+    /// The next tick sends what is new in the orders for tests of the public ports. A site cannot see a firewall before
+    /// these ports, so the members' agents try them from outside, and probes carry the results.
     pub fn order_tests(&mut self, orders: TestOrders) {
         self.port_tests.set_orders(&self.map, orders);
     }
@@ -283,8 +288,8 @@ impl Core {
                 self.own_flows.on_request(now, packet, own);
                 self.note_client(packet);
             }
-            // A direct member joins from its group's address, and the answer goes to the same port of its inner
-            // address.
+            // A direct member joins from its group's address, which tests the path of its answers to visitors. The
+            // gateway's answer goes to the same port of its inner address, so the flow is noted with that source.
             Hop::Kernel if packet.content == Content::Udp && packet.flow.destination.port() == DMUX_PORT => {
                 let source = SocketAddr::from((own, packet.flow.source.port()));
                 self.own_flows.on_request(now, &Packet { flow: Flow { source, ..packet.flow }, ..*packet }, own);
@@ -305,6 +310,7 @@ impl Core {
         // when that switch hands the segment back (p4src/arch/v1model/second_chance.p4). Other tunnels have 0 there.
         let [step, _] = packet.identification.to_be_bytes();
         let is_handed_back = step != 0 && step.is_multiple_of(2);
+        // Its source is then the site that was tried, and not the visitor's entrance.
         if is_handed_back {
             return;
         }
@@ -400,7 +406,8 @@ impl Core {
         actions
     }
 
-    /// A router learns a client's new return path from a keepalive, which is a shim without a packet.
+    /// A router learns a client's new return path from a keepalive, which is a shim without a packet. It is sent in the
+    /// client's name, and so passes the new nearest site.
     fn send_keepalives(&self, actions: &mut Vec<Action>) {
         for Client { flow, shim } in &self.clients {
             let mut packet = Vec::new();

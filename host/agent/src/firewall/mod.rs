@@ -8,6 +8,9 @@
 //!   the administrator's rules, such as bans ──▶ dmux's rules (`openings`) ──▶ drop the rest
 //! ```
 //!
+//! An *opening* is one rule that accepts. The machine's roles, its *needs*, decide which openings it gets. A rule's
+//! comment shows that it is dmux's. *Foreign* chains are those of other programs.
+//!
 //! The rules name only devices of dmux. The ports at the machine's public address stay the business of its
 //! administrator.
 
@@ -115,6 +118,7 @@ pub struct Firewall {
     /// generation with each change of any rule.
     settled: Option<(Needs, c_int)>,
     faults: BTreeSet<FirewallFault>,
+    /// At a server of an anycast group: dmux's own tables, which lead the answers of containers into the tunnels.
     containers: ContainerAnswers,
 }
 
@@ -238,6 +242,7 @@ fn reconcile_table(bases: &[Chain], openings: &[Opening], faults: &mut BTreeSet<
         match reconcile_chain(table, name, rules, &wanted) {
             // A process has locked the table. If its rules name a device, the administrator has presumably opened it.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                // Firewalls usually pass ICMPv6 anyway, so those openings are no fault.
                 for opening in wanted.openings.iter().filter(|opening| !opening.is_usually_open()) {
                     if !table.table_mentions(opening.device_prefix())? {
                         faults.insert(FirewallFault::Locked {

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! An application sends its socket's descriptor with a bind or a connect. The actor knows the socket by its *cookie*,
-//! the kernel's unique number for it, and keeps no descriptor.
+//! the kernel's unique number for it, and keeps no descriptor. To the kernel, it is a UDP socket in a private network
+//! namespace. Its *port* is its UDP port there, which has nothing to do with its address in the protocol.
 //!
 //! The protocol's packets leave by its *metalink*, a link to a gateway on the LAN, or by a tunnel while it has none.
 //! They share the metalink's rate by *queues*, which the control daemon has named in its registration.
@@ -99,7 +100,7 @@ impl Actor {
         }
     }
 
-    /// Serves requests until the control daemon or the service ends.
+    /// Serves requests until the control daemon ends, or the endpoint drops a sender of these channels.
     pub(super) async fn run(
         &mut self,
         daemon: &AsyncFd<Socket>,

@@ -17,8 +17,8 @@
 //! Without one, `to_metalink` and `from_metalink` are detached, and the module `relay` carries the packets at `outer`
 //! by UDP.
 //!
-//! Both conversions happen before a frame crosses the veth pair, because only there the kernel reads its
-//! EtherType again.
+//! `send` and `deliver` convert between the two forms before a frame crosses the veth pair. The kernel keeps a frame's
+//! protocol beside its bytes, and takes it from the rewritten EtherType only when a device receives the frame.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::RawFd;
@@ -52,6 +52,7 @@ const SOCKET_HEADERS: i32 = libc::ETH_HLEN + (IPV4_LEN + UDP_LEN) as i32;
 /// The number of bytes by which a frame shrinks on its way from a socket, and grows on its way to one.
 const HEADER_GROWTH: i32 = SOCKET_HEADERS - FRAME_HEADERS as i32;
 /// Shorter packets are padded, because the kernel does not shrink a frame below the length of an IPv4 header.
+/// The class counts as 4 of those 20 bytes.
 const MIN_PACKET: i32 = 16;
 
 /// Size of a [`sender`] and a [`receiver`].
@@ -202,7 +203,7 @@ pub(super) fn send(protocol: &Protocol, maps: Maps) -> Vec<Instruction> {
 }
 
 /// The program at the outer device's ingress. It puts a checked packet on the metalink, through the queues of the
-/// interface with this index. `own` is the endpoint's address.
+/// interface with this index. `own` is the endpoint's MAC address.
 pub(super) fn to_metalink(metalink: &Metalink, own: MacAddr, interface: i32, maps: Maps) -> Vec<Instruction> {
     let mut program = Program::new(maps);
     let dropped = program.code.label();

@@ -87,8 +87,8 @@ impl MetalinkClasses {
 /// The classes of all protocols.
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    /// `None` without metalinks. Processes have classes even then, because the tunnel, which then carries their
-    /// packets, also serves the classes in turn.
+    /// `None` without metalinks. Processes have classes even then, because the module `relay`, which then
+    /// carries their packets by UDP, picks a packet's buffer by its class, and serves the buffers in turn.
     device: Option<Htb>,
     /// Rate that metalinks and legacy traffic share, bit/s; `None`: what the interface sends.
     link_rate: Option<u64>,

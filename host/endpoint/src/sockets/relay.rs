@@ -16,7 +16,10 @@
 //! The packet stays in its place in the buffer, and only the headers before it are overwritten.
 //!
 //! A *metalink* is the protocol's direct link to a gateway on the LAN. The *tunnel* is plain UDP to the gateways'
-//! *service address*, and the *shim* is dmux's header in it, which names the protocol.
+//! *service address*, and the *shim* is dmux's header in it, which names the protocol. A *metanet* is a protocol's
+//! network, known by the numbers of the protocol and of its provider.
+//!
+//! The relay also runs while there is a metalink. `to_metalink` then takes the outgoing frames before the relay can.
 
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -43,7 +46,7 @@ use super::system::polled;
 const BUFFERS: u32 = 8;
 /// Requested size of the tunnel's receive buffer, bytes.
 const TUNNEL_BUFFER: usize = 4 << 20;
-/// Interval of the empty datagrams that keep NAT mappings open.
+/// Interval of the datagrams without a packet that keep NAT mappings open.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// Offset of the shim in a buffer that has the packet after [`FRAME_HEADERS`].
 const SHIM_AT: usize = FRAME_HEADERS - SHIM_LEN;
@@ -126,7 +129,7 @@ impl Relay {
         self.shared.has_metalink.store(has_metalink, Relaxed);
     }
 
-    /// Sends a frame by the outer device.
+    /// Sends a frame by the outer device, and so towards the protocol's sockets.
     pub(super) fn inject(&self, frame: &[u8]) {
         self.shared.inject(frame);
     }
@@ -184,7 +187,8 @@ async fn relay_incoming(shared: Arc<Shared>, metanet: MetanetId) {
     }
 }
 
-/// Whether a datagram brings a client a packet of the metanet's protocol.
+/// Whether a datagram brings a client a packet of the metanet's protocol. One with an origin header does not:
+/// only the kinds `Forward` and `Return` have that.
 fn is_delivery(datagram: &[u8], metanet: MetanetId) -> bool {
     let Ok(Datagram { shim, origin: None, .. }) = Datagram::parse(datagram) else { return false };
     shim.kind == ShimKind::Deliver && shim.protocol == metanet.protocol
