@@ -9,8 +9,11 @@
 //! ```
 //!
 //! The guard checks the client's source address. The address entry maps the service's address to its twin, and the
-//! source entry maps it back. The plan is the set of entries that the controller wants the switch to have. Each entry
-//! from the switch is returned beside the planned one, and the API calls such a pair a proof.
+//! source entry maps it back. The filter allows or denies the client at this service, which is either a protocol's
+//! routers or an anycast group. The route leads the answer to the client.
+//!
+//! The plan is the set of entries that the controller wants the switch to have. Each entry from the switch is returned
+//! beside the planned one, and the API calls such a pair a proof.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -67,7 +70,8 @@ impl Ipv6Visit {
         let guard = Lookup::longest_ipv6(self.client, |src| Ipv6GuardKey { src }.into());
         let address = Lookup::longest_ipv6(self.address, |dst| Ipv6AddressKey { dst }.into());
         let source = Lookup::one(Ipv6SourceKey { twin: self.twin });
-        // As in ipv6/leave.p4.
+        // A prefix has a route for each of eight shares of the clients. The share comes from the client's stand-in, an
+        // IPv4 address that is a hash of its IPv6 address, as in p4src/arch/v1model/ipv6/leave.p4.
         let share = twin::group_client(self.client.into()).octets()[0] & ROUTE_SHARE_MASK;
         let route = Lookup::longest_ipv6(self.client, |dst| Ipv6RouteKey { share, dst }.into());
 
@@ -96,6 +100,7 @@ impl Ipv6Visit {
 async fn compare(session: &Session, inputs: &mpsc::Sender<Input>, lookup: Lookup) -> Result<v1::Proof, NoProof> {
     let in_switch = io::best_entry(session, &lookup).await.map_err(NoProof::unreadable)?;
 
+    // The plan is read by exact keys, so a longest-prefix match asks for one key of each prefix length.
     let keys = lookup.keys().to_vec();
     let (planned, _clock) =
         backend::ask_actor(inputs, |reply| Input::Membership(Membership::Planned(keys, reply))).await?;

@@ -11,7 +11,9 @@
 //! The pure [`Importer`] verifies the updates, and compares them with the replica.
 //!
 //! The *imports* are the protocol routers that the peer shares with this cluster. They are kept in the replicated
-//! state, so that all gateways can use them. A peer is *lost* while no connection to it works.
+//! state, so that all gateways can use them. The record of one such router is an *offer*, which lapses with the
+//! router's certificate. A peer is *lost* while no connection to it works. A *refusal* is any failure of a connection,
+//! also an address that does not answer.
 
 use std::time::Duration;
 
@@ -62,7 +64,7 @@ impl Import {
         self.peering.store.read(|replica| replica.peer(self.peer).map(read))
     }
 
-    /// The addresses of this cluster's listeners.
+    /// The addresses of this cluster's listeners, at which peers reach its controllers.
     fn own_addresses(&self) -> Vec<String> {
         self.peering
             .store
@@ -93,7 +95,7 @@ impl Import {
 
             let began = self.peering.clock.mono();
             let greeted_with = self.own_addresses();
-            // Without a token, the greeting subscribes to the exports.
+            // A token only begins a peering. Without one, the greeting subscribes to the exports.
             let token = None;
             let welcomed = self.peering.greet(address, self.peer, &description.controller_authorities, token).await;
             let was_open = welcomed.is_ok();
@@ -108,6 +110,7 @@ impl Import {
 
             self.failed_attempts += 1;
             let refusal = at_address(address, &refusal);
+            // These two are not counted. They show only as the reason for which the peer is lost.
             if !matches!(refusal.reason, Reason::Unavailable | Reason::NotPeer) {
                 self.log.add(&refusal);
             }
@@ -160,7 +163,8 @@ impl Import {
             }
 
             let wake = self.step(&mut importer).await;
-            // The importer may pause the reading. The next heartbeat is due only after that pause.
+            // The importer pauses the reading while the peer causes too much work. The next heartbeat is due only after
+            // that pause.
             let reads_from = importer.reads_from();
             liveness.asked(heard_at.max(reads_from) + HEARTBEAT);
             let silent_at = liveness.deadline(Duration::ZERO).unwrap_or_default();
@@ -173,6 +177,7 @@ impl Import {
                     liveness.heard(heard_at);
                 }
                 () = sleep_until(clock.at(silent_at)) => {
+                    // A stall of this task does not count as the peer's silence.
                     liveness.woke(clock.mono(), silent_at);
                     if liveness.verdict(clock.mono()) == Verdict::Dead {
                         return Err(unavailable("it has fallen silent"));

@@ -2,8 +2,9 @@
 //! operators.
 //!
 //! The start checks all three, and `renewal` checks each again when its files change. This file only reads the files.
-//! [`OwnCertificate`] decides about a faulty certificate: an unusable one is refused, and so is one that would replace
-//! a good one, unless it is merely not valid yet. Otherwise it is used with a warning.
+//! `OwnCertificate` decides about a faulty certificate. One that TLS cannot use, as with a wrong key, is refused. One
+//! that is not valid yet is used with a warning, because this machine's clock may be behind. With any other fault, it
+//! is refused if the current one is good, and otherwise used with a warning.
 
 use super::ControllerError;
 use super::credentials::read_pem;

@@ -45,7 +45,7 @@ use crate::replicated::Replicated;
 
 /// Maximum number of metanets of one stream.
 const MAX_SERVED: usize = 64;
-/// Capacity of an owner's message queue: twice the maximum number of open requests.
+/// Capacity of an owner's message queue: each open request needs room for itself and for its outcome.
 const QUEUE_CAPACITY: usize = 2 * MAX_APPROVAL_REQUESTS;
 /// Deadline for the first message, which names the metanets.
 const HELLO_WITHIN: Duration = Duration::from_secs(10);

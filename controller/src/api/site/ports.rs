@@ -77,7 +77,7 @@ impl DmuxService {
 /// What a switch reports about its ports, by their numbers. A field is `None` if the switch does not report it.
 #[derive(Default)]
 struct PortReading {
-    /// Whether each port has a link.
+    /// Whether each port has a link. A port that the switch lacks has no entry.
     links: Option<BTreeMap<u32, bool>>,
     counts: Option<BTreeMap<u32, PortCounts>>,
 }

@@ -19,6 +19,7 @@ const REMOVE_CAUSE: &str = "remove this cause; the logs of the switch and the co
 /// The remedy for a switch without a session. `why` is the detail of the switch's state. It may quote the error of any
 /// kind of switch, so only its text can be examined.
 pub(super) fn for_disconnection(why: &str, is_tofino: bool) -> &'static str {
+    // This text comes from the client in `dmux-p4rt`, and the next one from the core's `plan/reconcile.rs`.
     if why.starts_with("cannot connect") {
         return if is_tofino { START_ADAPTER } else { START_SWITCH };
     }
