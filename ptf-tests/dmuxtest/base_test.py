@@ -392,12 +392,20 @@ class SwitchTest(BaseTest):
 
     def _pass_controller_fence(self, port) -> list:
         # The embedded switch reads ARP and dmux's own messages from rings of their own, just before the ring of the
-        # fence. A frame that misses that turn is overtaken by the first fence, and has the next turn.
-        return self._pass_one_controller_fence(port) + self._pass_one_controller_fence(port)
+        # fence. A frame that misses that turn is overtaken by the first fence, and has the next turn. A delayed switch
+        # could read the second fence in the same turn, but it reads the fence from the controller only after that turn.
+        punted = self._pass_one_controller_fence(port)
+        from_controller = self._fence(self.port_macs[port])
+        self.packet_out(from_controller, submit=2)
+        punted += self._await_punted_fence(from_controller, CPU_PORT)
+        return punted + self._pass_one_controller_fence(port)
 
     def _pass_one_controller_fence(self, port) -> list:
         fence = self._fence(self.port_macs[port])
         self.send(port, fence)
+        return self._await_punted_fence(fence, port)
+
+    def _await_punted_fence(self, fence: bytes, port: int) -> list:
         punted = []
         while True:
             try:
