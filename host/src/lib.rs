@@ -130,6 +130,11 @@ pub mod agent {
 }
 
 #[doc(hidden)]
+pub mod router_ipv6 {
+    pub use crate::router::ipv6::Known;
+}
+
+#[doc(hidden)]
 pub mod nearest {
     pub use dmux_host_base::nearest::{ToNearest, follow};
 }
