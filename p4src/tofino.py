@@ -29,10 +29,11 @@ STAGE = {"logical tables": 16, "SRAM blocks": 80, "TCAM blocks": 24, "hash bits"
 
 # The text before each of the two tables of resources.md.
 BEFORE_STAGES = """\
-# Tofino 1 resources of the gateway
+# Tofino 1 resources of the program `{program}`
 
-This page shows how much of the chip dmux's P4 program uses, so that you can tell where a larger table or a further
-feature still fits. `make p4` writes it from p4c's report; do not edit it.
+This page shows how much of the chip this program uses, so that you can tell where a larger table or a further feature
+still fits. `gateway` is dmux's full program, and `gateway-core` its [core profile](../docs/guide/tofino.md#the-core-profile).
+`make p4` writes the page from p4c's report; do not edit it.
 [Fitting the chip](../p4src/README.md#fitting-the-chip) says what to try when a change does not fit.
 
 A packet passes the chip's 12 stages in order. Each stage has its own resources, which ingress and egress share:
@@ -84,7 +85,7 @@ def owner(name: str, tables: set[str]) -> str:
     return name if name in tables else "between tables"
 
 
-def resources(stages: list, tables: set[str]) -> str:
+def resources(program: str, stages: list, tables: set[str]) -> str:
     """Resources by stage and by table, as Markdown."""
     by_stage, by_table = defaultdict(lambda: defaultdict(int)), defaultdict(lambda: defaultdict(int))
     where = defaultdict(set)
@@ -100,7 +101,7 @@ def resources(stages: list, tables: set[str]) -> str:
             where[owner(name, tables)].add(number)
     head = "| {} | " + " | ".join(STAGE) + " |\n| --- |" + " ---: |" * len(STAGE) + "\n"
     row = lambda name, used: f"| {name} | " + " | ".join(str(used[kind]) for kind in STAGE) + " |\n"
-    lines = [BEFORE_STAGES, head.format("stage")]
+    lines = [BEFORE_STAGES.format(program=program), head.format("stage")]
     lines += [row(number, by_stage[number]) for number in sorted(by_stage)]
     lines += [row("available", STAGE), BEFORE_TABLES, head.format("table (stages)")]
     for name in sorted(by_table, key=lambda name: -by_table[name]["SRAM blocks"]):
@@ -116,7 +117,7 @@ def write_report(out: Path, prefix: Path, p4info: str) -> None:
     tables = {name for _, _, name in OBJECT.findall(p4info)}
     try:
         stages = json.loads((out / "pipe" / "logs" / "resources.json").read_text())["resources"]["mau"]["mau_stages"]
-        text = resources(stages, tables)
+        text = resources(prefix.name, stages, tables)
     except (FileNotFoundError, KeyError) as error:
         # No switch needs the report, so another compiler's format must not cost the program.
         print(f"tofino.py: no {report.name} is written, because this compiler's report differs: {error!r}", file=sys.stderr)

@@ -1,5 +1,5 @@
 //! A metalink beside floods, on the site of docs/guide/bmv2.md with its own rates. With `--nocapture`, the tests print the
-//! rows of that guide's table.
+//! rows of the table in docs/evaluation.md.
 
 mod excess;
 
