@@ -110,6 +110,7 @@ pub(crate) struct Trie {
     nodes: Arena<Node>,
     entries: Arena<u32>,
     /// Whether the processor has a population-count instruction, which portable code must not assume.
+    #[cfg(target_arch = "x86_64")]
     has_popcnt: bool,
     /// Number of entries.
     len: usize,
@@ -154,11 +155,11 @@ fn prefix_bit<K: Key>(key: &K, words: usize, prefix_len: u32) -> u32 {
 impl Trie {
     /// An empty trie.
     pub(crate) fn new() -> Self {
-        #[cfg(target_arch = "x86_64")]
-        let has_popcnt = std::is_x86_feature_detected!("popcnt");
-        #[cfg(not(target_arch = "x86_64"))]
-        let has_popcnt = false;
-        Self { has_popcnt, ..Self::default() }
+        Self {
+            #[cfg(target_arch = "x86_64")]
+            has_popcnt: std::is_x86_feature_detected!("popcnt"),
+            ..Self::default()
+        }
     }
 
     /// The entry with the longest prefix that matches a packet's key.
