@@ -1,6 +1,6 @@
 # Shortcuts for developers. CONTRIBUTING.md says what each target needs.
 
-.PHONY: help lab test check test-long test-bmv2 test-machines run-tests python-version bench book deb commands p4 p4-user fuzz conformance compat clean
+.PHONY: help lab test check test-long test-bmv2 test-machines test-arm64 run-tests python-version bench book dist deb commands p4 p4-user fuzz conformance compat clean
 
 help:
 	@echo 'make lab    three gateways, three routers and two clients on this machine'
@@ -9,10 +9,12 @@ help:
 	@echo 'make test-long  all seeds and sizes, the package, make compat, and BMv2 and the guests if their tools are installed'
 	@echo 'make test-bmv2  PTF, system tests, labs and the differential test on BMv2 (needs simple_switch_grpc on PATH)'
 	@echo 'make test-machines  the package and the guides in Debian guests, with two kernels (needs root, QEMU 8 and cargo-deb)'
+	@echo 'make test-arm64  the first lab, the tests of the pipeline and PTF on arm64 (needs root and QEMU)'
 	@echo 'make bench  benchmarks, beside the peers that docs/benchmarks.md lists; fills that page'
 	@echo '            MAPS=DIR: also evaluate path lengths, anycast groups and network coordinates on the Rocketfuel maps in DIR'
 	@echo 'make book   the manual as a site in target/book/ (needs mdBook 0.5, or micromamba to install it)'
-	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb, and what make book needs)'
+	@echo 'make dist   the files of a release in target/dist/: packages and archives for amd64 and arm64 (needs cargo-deb and micromamba)'
+	@echo 'make deb    a Debian package for this system only, in target/debian/ (needs cargo-deb, and what make book needs)'
 	@echo 'make conformance  compare the embedded switch with BMv2 (needs simple_switch_grpc on PATH)'
 	@echo 'make compat  check that programs for all releases still compile (needs Python 3.11 and the git history)'
 	@echo 'make fuzz   ten minutes of each fuzzer: of the embedded switch, of the encryption, of multicast and of i3'
@@ -41,6 +43,9 @@ python-version:
 test-machines:
 	@python3 testing/machines $(ARGS)
 
+test-arm64:
+	@python3 testing/arm64 $(ARGS)
+
 BENCH = "$${CARGO_TARGET_DIR:-target}/release/dmux-bench"
 bench:
 	cargo build --release --workspace --bin dmux --bin dmux-bench
@@ -49,6 +54,9 @@ bench:
 
 book:
 	@python3 deploy/book $(ARGS)
+
+dist:
+	@python3 deploy/packaging/dist.py $(ARGS)
 
 deb:
 	python3 deploy/book --out "$${CARGO_TARGET_DIR:-target}/release/book"

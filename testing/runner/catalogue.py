@@ -65,10 +65,12 @@ def long_steps(dmux: Path) -> list[Step]:
     """The steps of `make test-long`, without those on BMv2."""
     package: list[str | Path] = [sys.executable, "deploy/packaging/test.py", "--dmux", dmux]
     needs = ["root", "cargo-deb", mdbook_or_installer(), "debootstrap"]
+    for_arm64 = ["root", "micromamba", "aarch64-linux-gnu-gcc", "qemu-system-aarch64", "mmdebstrap"]
     return [
         Step("package", package, plain, needs=[*needs, "systemd-nspawn"]),
         Step("compatibility", [sys.executable, "testing/compat/check.py"]),
         Step("guests", [sys.executable, "testing/machines"], plain, needs=[*needs, "qemu-system-x86_64"]),
+        Step("arm64", [sys.executable, "testing/arm64"], plain, needs=for_arm64, prepare=tools.install_ptf),
     ]
 
 
@@ -131,6 +133,7 @@ def lints() -> list[Step]:
         Step("dependencies", ["cargo", "deny", "--locked", "check", "licenses", "bans"], needs=["cargo-deny"]),
         Step("workflows", ["actionlint", *sorted(ROOT.glob(".github/workflows/*.yml"))], needs=["actionlint"]),
         Step("book, its script", [sys.executable, "deploy/book/test_book.py"]),
+        Step("dist, its script", [sys.executable, "deploy/packaging/test_dist.py"], needs=["dpkg-deb", "readelf"]),
         Step("book", [sys.executable, "deploy/book"], needs=[mdbook_or_installer()]),
     ]
     return [replace(step, is_computing=True) for step in steps]
