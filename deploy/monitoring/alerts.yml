@@ -95,14 +95,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The table {{ $labels.table }} of {{ $labels.instance }}'s switch has {{ $value }} entries, more than 80 % of its capacity.
-          action: Reduce the routers, metalinks or groups of this gateway, or use a program with a larger table.
+          action: Reduce the routers, metalinks or groups of this gateway, or use a P4 program with a larger table.
 
       - alert: DmuxFlowCellsNearlyFull
         expr: dmux_flow_cells_used > 0.6 * dmux_flow_cells
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: More than 60 % of the {{ $labels.protocol }} flow cells of {{ $labels.instance }} are in use. Soon new connections to anycast groups are dropped.
+          summary: More than 60 % of the {{ $labels.protocol }} flow table of {{ $labels.instance }} is in use. Soon new connections to anycast groups are dropped.
           action: Give the gateway more `flow_addresses`, or let servers join at further gateways. `dmux get members` shows the groups with most flows.
 
       - alert: DmuxGroupMembersFail

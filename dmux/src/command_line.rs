@@ -15,7 +15,7 @@ const SECTIONS: [(&str, &[&str]); 6] = [
     ("Try it", &["lab"]),
     ("Set up", &["up", "invite", "join", "down", "leave", "site", "ca", "context", "completion", "manual"]),
     ("Daemons", &["controller", "switch", "router", "member", "client", "endpoint", "agent"]),
-    ("Protocols", &["frm", "i3"]),
+    ("Protocols", &["multicast-router", "i3"]),
     ("Look", &["status", "get", "explain", "watch", "ping", "dashboard", "export"]),
     (
         "Change",

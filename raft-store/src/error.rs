@@ -41,7 +41,7 @@ pub enum StoreError {
     #[error("{dir} is in use by another process: stop that one first, or give this node its own directory")]
     InUse { dir: PathBuf },
     /// The directory was written by a newer version.
-    #[error("{dir} has format {found}, and this program reads formats up to {supported}: use the newer program")]
+    #[error("{dir} has format {found}, and this release reads formats up to {supported}: use the newer release")]
     Format {
         dir: PathBuf,
         /// Format version of the directory.
@@ -75,7 +75,7 @@ pub enum StoreError {
     },
     /// A non-loopback address without TLS.
     #[error(
-        "{addr} is not a loopback address, and no TLS is configured: give a certificate, key and authority, or use 127.0.0.1"
+        "{addr} is not a loopback address, and no TLS is configured: give a certificate, key and CA, or use 127.0.0.1"
     )]
     NeedsTls { addr: String },
     /// The certificate, key or CA is unusable.

@@ -33,7 +33,7 @@ pub(crate) fn decode<A: Application, T: DeserializeOwned>(bytes: &[u8], newest: 
         _ => (A::FIRST_LEVEL, bytes),
     };
     if level > newest {
-        return Err(format!("its format has level {level}, and this program supports up to {newest}"));
+        return Err(format!("its format has level {level}, and this release supports up to {newest}"));
     }
     A::decode(bytes, level)
 }

@@ -198,8 +198,8 @@ impl Members {
         let active = self.peers.levels.active();
         if known < active {
             return Err(ChangeError::Refused(format!(
-                "the cluster's format has level {active}, and the program of this node knows up to {known}: start the release that the \
-                 other members run"
+                "the cluster's format has level {active}, and the release of this node knows up to {known}: start the \
+                 release that the other members run"
             )));
         }
         Ok(())

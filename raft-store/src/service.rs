@@ -367,7 +367,7 @@ impl RaftService for Service {
         let Message { envelope, body, .. } = request.into_inner();
         let from = self.check_member(envelope).await?;
         let answering = self.desk.lock().clone();
-        let answering = answering.ok_or_else(|| Status::unavailable("this node answers no questions yet"))?;
+        let answering = answering.ok_or_else(|| Status::unavailable("this node serves no requests yet"))?;
         let body = answering(from, body).await.map_err(Status::failed_precondition)?;
         Ok(Response::new(Message { envelope: self.peers.envelope(from), body, ..Message::default() }))
     }

@@ -119,7 +119,7 @@ async fn exchange_incarnations(remote: &Remote, id: u64, addr: &str, ready: bool
                 "it has a cluster without this node, so start this one with --join instead of --bootstrap".to_owned()
             }
             Ok(reply) if !reply.refused.is_empty() => {
-                tracing::error!(peer = id, why = %reply.refused, "a member refuses this node");
+                tracing::error!(node = id, why = %reply.refused, "a member refuses this node");
                 return Err(StoreError::Forgotten { id: me, peer: id });
             }
             Ok(reply) => {
@@ -133,7 +133,7 @@ async fn exchange_incarnations(remote: &Remote, id: u64, addr: &str, ready: bool
         };
         *remote.peers.awaited.lock() = Some(format!("node {id} at {addr}: {last}"));
         if attempts.elapsed() >= LOG_WAIT_AFTER && attempts.should_log(addr, &last) {
-            tracing::info!(peer = id, addr, %last, "the first start of a cluster waits for every member");
+            tracing::info!(node = id, addr, %last, "the first start of a cluster waits for every member");
         }
         tokio::time::sleep(attempts.pause(PAUSE)).await;
     }

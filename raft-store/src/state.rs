@@ -164,7 +164,7 @@ fn decode_app<A: Application>(data: &[u8], levels: &Levels) -> Result<A, Restore
     let version = u16::from_le_bytes(*version);
     if version > A::SNAPSHOT_VERSION {
         return Err(RestoreError(format!(
-            "it has version {version}, and this program reads up to {}: use the newer program",
+            "it has version {version}, and this release reads up to {}: use the newer release",
             A::SNAPSHOT_VERSION
         )));
     }
@@ -172,7 +172,8 @@ fn decode_app<A: Application>(data: &[u8], levels: &Levels) -> Result<A, Restore
     let (level, newest) = (app.level(), levels.newest());
     if level > newest {
         return Err(RestoreError(format!(
-            "its format has level {level}, and this program supports up to {newest}: start the release that the other members run"
+            "its format has level {level}, and this release supports up to {newest}: start the release that the other \
+             members run"
         )));
     }
     Ok(app)
@@ -242,8 +243,8 @@ impl<A: Application> Inner<A> {
                     // Skipping the command would make this copy diverge for ever, so the node stops.
                     let command = levels::decode::<A, _>(&command.0, newest).map_err(|e| {
                         format!(
-                            "a command does not decode ({e}): this node's program is older than the leader's, so start the release that \
-                             the other members run"
+                            "a command does not decode ({e}): this node's release is older than the leader's, so \
+                             start the release that the other members run"
                         )
                     })?;
                     let reply = self.app.apply_and_reply(id.index, command);

@@ -242,7 +242,7 @@ impl<A: Application> Store<A> {
         let mut changed = self.changed();
         match timeout_at(deadline, changed.wait_for(|&applied| applied >= index)).await {
             Ok(Ok(applied)) => Ok(*applied),
-            Ok(Err(_)) => Err(ReadError::Stopped("the state machine has ended".to_owned())),
+            Ok(Err(_)) => Err(ReadError::Stopped("the state machine has stopped".to_owned())),
             Err(_) => Err(ReadError::NoQuorum { within, last: format!("this node has not applied index {index} yet") }),
         }
     }

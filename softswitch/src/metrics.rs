@@ -127,7 +127,7 @@ fn totals(text: &mut Text, switch: &Switch) {
     text.family("dmux_p4runtime_streams", "Open streams of controllers.").sample(&[], server.open_streams);
     text.family("dmux_p4runtime_streams_opened_total", "Streams opened by controllers.").sample(&[], server.streams);
     let codes = [
-        ("dmux_p4runtime_writes_total", "Write requests, by the code of the answer.", &server.writes),
+        ("dmux_p4runtime_writes_total", "Write requests, by the code of the response.", &server.writes),
         ("dmux_p4runtime_updates_total", "Updates in requests not refused as a whole, by their code.", &server.updates),
     ];
     for (name, help, counts) in codes {

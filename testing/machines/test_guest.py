@@ -296,7 +296,7 @@ def test_the_units_of_multicast_and_i3_across_their_restart(guest):
     sh("dmux ca provider --ca authority --id 8 --protocol 256 --protocol 257 --name p8 --out p8")
     sh("dmux ca router --ca p8 --address 203.0.113.100 --name r8 --out r8")
     routers = {
-        "frm": line("guide/multicast.md", "dmux frm --registration"),
+        "frm": line("guide/multicast.md", "dmux multicast-router --registration"),
         "i3": line("guide/i3.md", "dmux i3 server"),
     }
     processes = [

@@ -54,7 +54,7 @@ pub async fn collect_stream<M: Part>(
     let mut whole = M::default();
     loop {
         let part = tokio::time::timeout(PART_WITHIN, parts.message()).await;
-        match part.map_err(|_| Status::deadline_exceeded("the next part of the answer did not arrive in time"))?? {
+        match part.map_err(|_| Status::deadline_exceeded("the next part of the response did not arrive in time"))?? {
             Some(part) => whole.append(part),
             None => return Ok(whole),
         }

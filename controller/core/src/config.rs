@@ -335,14 +335,14 @@ impl ControllerConfig {
 
         // `ControllerConfig` cannot hold the later keys, and ignoring them would be unsafe.
         if !scrapers.is_empty() {
-            return Err(ConfigError::Value { path: path.to_owned(), text: "this program has no metrics.allow".into() });
+            return Err(ConfigError::Value { path: path.to_owned(), text: "this binary has no metrics.allow".into() });
         }
         if admin_group.is_some() {
-            return Err(ConfigError::Value { path: path.to_owned(), text: "this program has no admin_group".into() });
+            return Err(ConfigError::Value { path: path.to_owned(), text: "this binary has no admin_group".into() });
         }
         if routing != RoutingConfig::default() || peering.is_some() || issuer.is_some() {
             let text =
-                "this program uses neither [announce], [peering], [issuer] nor `address` of next hops or ports".into();
+                "this binary uses neither [announce], [peering], [issuer] nor `address` of next hops or ports".into();
             return Err(ConfigError::Value { path: path.to_owned(), text });
         }
         Ok(controller)

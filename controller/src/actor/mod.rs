@@ -280,7 +280,7 @@ impl Actor {
         });
         for metalink in their_metalinks {
             let release = Command::ReleaseMetalink { at: cx.clock.unix_ms(), metalink };
-            cx.propose_detached(release, "a metalink of a removed authority ends only with its lease");
+            cx.propose_detached(release, "a metalink of a removed CA ends only with its lease");
         }
     }
 

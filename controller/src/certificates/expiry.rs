@@ -74,8 +74,8 @@ impl Expiry {
             return None;
         }
         let when = match self.at.checked_sub(unix) {
-            Some(left) => format!("ends in {}", Span(left)),
-            None => format!("ended {} ago", Span(unix.saturating_sub(self.at))),
+            Some(left) => format!("expires in {}", Span(left)),
+            None => format!("expired {} ago", Span(unix.saturating_sub(self.at))),
         };
         Some(format!("{}: the certificate {when}", self.file))
     }
@@ -116,8 +116,8 @@ mod tests {
         assert!(early.ends_with("becomes valid only in 3 days"), "{early}");
         assert_eq!(expiry.warning(days(31)), None);
         let warning = expiry.warning(days(12)).unwrap();
-        assert!(warning.starts_with("api.remote.cert: c.crt: the certificate ends in 12 days"), "{warning}");
+        assert!(warning.starts_with("api.remote.cert: c.crt: the certificate expires in 12 days"), "{warning}");
         let late = expiry.warning(expiry.at + Duration::from_secs(3 * 86_400)).unwrap();
-        assert!(late.contains("ended 3 days ago"), "{late}");
+        assert!(late.contains("expired 3 days ago"), "{late}");
     }
 }

@@ -97,7 +97,7 @@ pub enum CertificateError {
     },
     /// Peers trust another authority.
     #[error(
-        "{file}: the certificate was not issued by an authority in {authority}; every controller needs both from the same one"
+        "{file}: the certificate was not issued by a CA in {authority}; every controller needs both from the same one"
     )]
     OtherAuthority {
         file: String,
@@ -106,7 +106,8 @@ pub enum CertificateError {
     },
     /// Peers expect another name.
     #[error(
-        "{file}: the certificate names {names}, and peers ask for {wanted:?}; issue one with that DNS name, or correct cluster.tls.name"
+        "{file}: the certificate names {names}, and the other controllers ask for {wanted:?}; issue one with that DNS \
+         name, or correct cluster.tls.name"
     )]
     OtherName {
         file: String,
@@ -244,7 +245,7 @@ fn explain_rejection(certificate: &Pem, authority: &Pem, wanted: &str, error: Tl
         TlsError::InvalidCertificate(Refused::Other(other))
             if other.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity) =>
         {
-            let why = "this is an authority's certificate; give one that it has issued to this controller".into();
+            let why = "this is a CA's certificate; give one that it has issued to this controller".into();
             CertificateError::Unusable { file, why }
         }
         other => unusable(certificate, other),

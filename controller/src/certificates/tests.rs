@@ -75,7 +75,7 @@ fn each_fault_names_the_file_and_the_correction() {
     says(check(&early, &its_key), &["berlin.crt", "valid only in 16 days", "clock"]);
 
     let by_another = check_member(&certificate, &key, &other.pem(), NAME, NOW);
-    says(by_another, &["berlin.crt", "not issued by an authority in cluster.tls.ca: ca.crt"]);
+    says(by_another, &["berlin.crt", "not issued by a CA in cluster.tls.ca: ca.crt"]);
     let by_another_name = check_member(&certificate, &key, &authority.pem(), "paris.example", NOW);
     says(by_another_name, &["berlin.crt", NAME, "\"paris.example\"", "cluster.tls.name"]);
     says(check_member(&certificate, &key, &authority.pem(), "no name", NOW), &["cluster.tls.name", "not a DNS name"]);
@@ -87,7 +87,7 @@ fn each_fault_names_the_file_and_the_correction() {
     says(check(&server_only, &its_key), &["berlin.crt", "clientAuth"]);
     let own = pem("cluster.tls.cert: ca.crt", authority.0.pem());
     let own_key = pem("cluster.tls.key: ca.key", authority.0.key().serialize_pem());
-    says(check(&own, &own_key), &["an authority's certificate", "issued to this controller"]);
+    says(check(&own, &own_key), &["a CA's certificate", "issued to this controller"]);
 
     says(check(&key, &key), &["cluster.tls.key: berlin.key", "no certificate in it"]);
     says(check(&certificate, &certificate), &["cluster.tls.cert: berlin.crt", "no private key in it"]);

@@ -78,7 +78,7 @@ impl Caller {
             let why = match attempt {
                 Ok((connection, key)) if authorities.contains(&key) => return Ok(connection),
                 Ok(_) => Refused::Unavailable(format!(
-                    "{host}:{JOIN_PORT} is a site of another network; ask its operator for a token"
+                    "{host}:{JOIN_PORT} is a gateway of another network; ask its operator for a token"
                 )),
                 Err(why) => no_site_answers(host, &why),
             };

@@ -67,7 +67,7 @@ pub enum Denial {
     #[error("the cluster does not know this machine; join with a new token")]
     Unknown,
     /// The answering gateway is not among the trusted ones: it is new, or revoked.
-    #[error("this site has not joined its cluster yet; repeat the command")]
+    #[error("this gateway has not joined its cluster yet; repeat the command")]
     UntrustedResponder,
 }
 

@@ -130,7 +130,7 @@ pub struct Site {
 /// Why a request has no answer. The variants are ordered from the least informative to the most.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error, Serialize, Deserialize)]
 pub enum Refused {
-    #[error("no site answers ({0}); check that it runs, and that firewalls pass TCP to that port")]
+    #[error("no gateway answers ({0}); check that it runs, and that firewalls pass TCP to that port")]
     Unreachable(String),
     /// Another site, or another try, may succeed.
     #[error("{0}")]

@@ -180,7 +180,7 @@ impl Import {
                     // A stall of this task does not count as the peer's silence.
                     liveness.woke(clock.mono(), silent_at);
                     if liveness.verdict(clock.mono()) == Verdict::Dead {
-                        return Err(unavailable("it has fallen silent"));
+                        return Err(unavailable("the connection has timed out"));
                     }
                 }
                 () = sleep_until(clock.at(wake)) => {}

@@ -126,7 +126,7 @@ pub(super) fn authorities(
 ) -> Result<(Authorities, Vec<String>), ControllerError> {
     let authority = read_pem("authority", &config.authority)?;
     let expired = certificates::wrong_dates(&authority, wall.now())?;
-    let warnings = expired.iter().map(|why| format!("{why}: no router and no endpoint of this authority is accepted"));
+    let warnings = expired.iter().map(|why| format!("{why}: no router and no endpoint of this CA is accepted"));
     Ok((Authorities::from_pem(&with_gateway_authorities(authority.text, config, MACHINES_FILE))?, warnings.collect()))
 }
 

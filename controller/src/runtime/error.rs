@@ -20,8 +20,8 @@ pub enum ControllerError {
     /// The configuration has more flow addresses than the switch's program has registers for. They are the source
     /// addresses of the gateway's connections to the servers of anycast groups.
     #[error(
-        "gateway.flow_addresses: there are {wanted}, and the switch's program has cells for the flows of {has}; \
-         remove switch.pipeline, because the default program has cells for all of them, or give fewer or no flow_addresses"
+        "gateway.flow_addresses: there are {wanted}, and the switch's program has room for the flows of {has}; remove \
+         switch.pipeline, because the default program has room for all of them, or give fewer or no flow_addresses"
     )]
     FlowAddresses { wanted: u32, has: u32 },
     /// A file that the configuration names cannot be read.
@@ -55,6 +55,6 @@ pub enum ControllerError {
     #[error("the operating system provides no random numbers, without which cookies would be guessable")]
     Random,
     /// A permanent task has ended.
-    #[error("the controller's {0} ended unexpectedly; this is a bug in dmux")]
+    #[error("the controller's {0} stopped unexpectedly; this is a bug in dmux")]
     Ended(&'static str),
 }

@@ -109,7 +109,7 @@ async fn remote_api(
 ) -> Result<(Remote, watch::Sender<TlsIdentity>), ControllerError> {
     let (first_identity, expired) = operator_api_identity(config, wall)?;
     for why in expired {
-        tracing::warn!("{why}: no operator of this authority is accepted");
+        tracing::warn!("{why}: no operator of this CA is accepted");
     }
 
     let (listener, _) = listen("api.remote.listen", config.listen).await?;

@@ -109,7 +109,7 @@ async fn keep_files(store: &Store<Replicated>, data: &Path) {
         changed.mark_unchanged();
         let result = write_files(store, data).await;
         if !has_failed && let Err(error) = &result {
-            tracing::warn!(%error, "the authorities of the sites cannot be stored; that is tried again");
+            tracing::warn!(%error, "the CAs of the gateways cannot be stored; that is tried again");
         }
         has_failed = result.is_err();
 

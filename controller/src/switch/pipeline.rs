@@ -52,7 +52,7 @@ pub enum PipelineError {
     /// Programs for two targets exist, so the choice is ambiguous.
     #[error(
         "there are {prefix}.json, a program for BMv2, and {prefix}.tofino.bin, one for Tofino; keep the programs of two \
-         targets in two folders, and name in `switch.pipeline` that of this switch"
+         targets in two directories, and name in `switch.pipeline` that of this switch"
     )]
     TwoPrograms { prefix: PathBuf },
     /// One of the program's files is missing.

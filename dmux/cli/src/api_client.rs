@@ -334,7 +334,7 @@ pub fn status_error(status: tonic::Status) -> anyhow::Error {
 
 /// Serialises an answer as JSON.
 pub fn to_json<T: serde::Serialize>(value: &T) -> anyhow::Result<String> {
-    serde_json::to_string_pretty(value).context("encoding the answer as JSON")
+    serde_json::to_string_pretty(value).context("encoding the response as JSON")
 }
 
 /// Formats a time in µs as milliseconds.

@@ -10,6 +10,7 @@ use dmux_wire::internal::INNER_PREFIX;
 use thiserror::Error;
 
 use crate::api_client::{ApiArgs, status_error};
+use crate::names::shown_grants;
 
 /// The reason why a name selects no machine.
 #[derive(Debug, PartialEq, Eq, Error)]
@@ -71,7 +72,8 @@ fn numbered_name(machine: &Machine) -> String {
 /// A line about one of several namesakes. It omits the tunnel, because a dead machine looks connected for a while.
 fn choice(machine: &Machine) -> String {
     let revoked = if machine.revoked { ", revoked" } else { "" };
-    format!("  {}  {}, {}{revoked}", numbered_name(machine), machine.address, machine.grants.join(", "))
+    let grants = shown_grants(&machine.grants.join(", "));
+    format!("  {}  {}, {grants}{revoked}", numbered_name(machine), machine.address)
 }
 
 #[cfg(test)]

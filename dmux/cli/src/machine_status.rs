@@ -9,6 +9,8 @@ use dmux_api::v1::{Finding, StatusReport};
 use dmux_host_base::status::{self, Status, StatusRequests};
 use serde::{Deserialize, Serialize};
 
+use crate::names::shown_grants;
+
 /// The directory of a machine's configuration and keys, unless DMUX_DIR or `--dir` names another.
 pub const ETC: &str = "/etc/dmux";
 /// The two parts of the name of the agent's socket.
@@ -155,7 +157,7 @@ impl MachineStatus {
     pub(crate) fn summary(&self) -> Vec<String> {
         let mut lines = Vec::new();
         if !self.name.is_empty() {
-            lines.push(format!("machine      {}: {}", self.name, self.grants));
+            lines.push(format!("machine      {}: {}", self.name, shown_grants(&self.grants)));
         }
         if let Some(gateway) = &self.gateway {
             let mtu = self.mtu.map(|mtu| format!(" with an MTU of {mtu} bytes")).unwrap_or_default();

@@ -1,5 +1,6 @@
 //! Objects by name: arguments that take a name in place of a number or address, and their lookup at the controller.
 
+mod grants;
 mod protocols;
 
 use std::fmt;
@@ -15,6 +16,7 @@ use dmux_api::{GatewayNames, collect_stream};
 use dmux_controller::model::GroupAddress;
 use dmux_wire::internal::twin;
 
+pub use grants::shown_grants;
 pub use protocols::{UnknownProtocol, known_protocols, parse_metanet, parse_protocol};
 pub(crate) use protocols::{with_protocol_name, with_protocol_number};
 

@@ -208,7 +208,7 @@ impl<'a> Ballot<'a> {
         }
 
         let Some(best) = self.votes.iter().max_by_key(|vote| self.rank(vote)) else {
-            return Err(self.refusal.unwrap_or(Refused::Unavailable("no site has a quorum".to_owned())));
+            return Err(self.refusal.unwrap_or(Refused::Unavailable("no gateway has a quorum".to_owned())));
         };
         if self.votes.iter().any(|other| self.is_deadlock(best, other)) {
             return Err(Refused::Unavailable(

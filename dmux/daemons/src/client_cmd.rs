@@ -115,7 +115,7 @@ pub struct ClientArgs {
     encrypt: Encrypt,
     /// PEM file with the certificate of the network's CA (ca.crt), which certifies routers. With --encrypt, only
     /// routers of this CA are accepted; otherwise any router is.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "ca-cert", alias = "authority", value_name = "FILE")]
     authority: Option<PathBuf>,
     /// For the agent: the file from which the IPv6 addresses follow, in place of /etc/machine-id, if it exists.
     #[arg(long, hide = true, value_name = "FILE")]
@@ -147,7 +147,8 @@ impl ClientArgs {
         }
         ensure!(
             self.protocol == IPV6 || self.address.is_some(),
-            "--protocol {}: only IPv6 (41) configures addresses automatically; give --address, or --socket for a program that implements the protocol",
+            "--protocol {}: only IPv6 (41) configures addresses automatically; give --address, or --socket for an \
+             application that implements the protocol",
             self.protocol
         );
         ensure!(

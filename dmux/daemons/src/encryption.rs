@@ -35,7 +35,7 @@ pub fn of_client(
     provider: ProviderId,
 ) -> anyhow::Result<Option<ClientEncryption>> {
     if encrypt == Encrypt::No {
-        ensure!(authority.is_none(), "--authority: it is for encryption; give --encrypt require or auto as well");
+        ensure!(authority.is_none(), "--ca-cert: it is for encryption; give --encrypt require or auto as well");
         return Ok(None);
     }
     ensure!(protocol == IPV6, "--encrypt: only IPv6 ({IPV6}) can be encrypted, not --protocol {protocol}");
@@ -46,8 +46,8 @@ pub fn of_client(
 
 /// The check of a router's certificate, which returns the router's name.
 fn router_check(path: &Path, protocol: ProtocolId, provider: ProviderId) -> anyhow::Result<Arc<CheckChain>> {
-    let pem = read_text(path).with_context(|| format!("--authority {}: cannot be read", path.display()))?;
-    let authorities = Authorities::from_pem(&pem).with_context(|| format!("--authority {}", path.display()))?;
+    let pem = read_text(path).with_context(|| format!("--ca-cert {}: cannot be read", path.display()))?;
+    let authorities = Authorities::from_pem(&pem).with_context(|| format!("--ca-cert {}", path.display()))?;
     let name = move |unix: Duration, chain: &[Vec<u8>]| {
         authorities.verify_router(unix, chain, provider, protocol)?;
         let router = chain.first().ok_or(ChainError::Length(0))?;
@@ -68,7 +68,7 @@ fn rejection(error: &ChainError) -> String {
             format!("the router's certificate has expired by this host's clock; if that is ahead, {REMEDY}")
         }
         ChainError::UnknownAuthority => {
-            "the certificate is not from the authority of --authority; give the ca.crt of this network".into()
+            "the certificate is not from the CA of --ca-cert; give the ca.crt of this network".into()
         }
         other => other.to_string(),
     }

@@ -1,4 +1,4 @@
-//! `dmux frm`: a multicast router.
+//! `dmux multicast-router`: a multicast router.
 
 use std::net::Ipv4Addr;
 
@@ -17,8 +17,8 @@ const KIND: &str = "frm";
 
 /// Run a multicast router, for hosts with `dmux client --multicast` (docs/guide/multicast.md).
 ///
-/// It registers for protocol 256, as `dmux router` does, and exchanges routes and packets with other multicast routers
-/// at UDP port 51702.
+/// It registers for protocol 256 (multicast), as `dmux router` does, and exchanges routes and packets with other
+/// multicast routers at UDP port 51702.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct FrmArgs {
@@ -46,13 +46,13 @@ enum FrmCommand {
     },
 }
 
-/// Runs `dmux frm` until SIGTERM or SIGINT, or its subcommand.
+/// Runs `dmux multicast-router` until SIGTERM or SIGINT, or its subcommand.
 pub(crate) async fn run(args: FrmArgs) -> anyhow::Result<()> {
     let FrmArgs { command, router, neighbours, host_rate } = args;
     let router = match (command, router) {
         (Some(FrmCommand::Status { output }), _) => return status_rows::show_all(KIND, output, rows).await,
         (None, Some(router)) => router,
-        (None, None) => bail!("see `dmux frm --help`"),
+        (None, None) => bail!("see `dmux multicast-router --help`"),
     };
     let address = router.address;
     ensure!(!neighbours.contains(&address), "--neighbour {address}: this is the router's own address");

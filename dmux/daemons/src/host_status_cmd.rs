@@ -145,7 +145,7 @@ async fn find<T: DeserializeOwned>(daemon: Daemon, name: Option<String>) -> anyh
 }
 
 fn client_rows(Client { tunnel: status, multicast }: &Client) -> Rows {
-    let name = status.device.clone().unwrap_or_else(|| "for a program on this machine".into());
+    let name = status.device.clone().unwrap_or_else(|| "for an application on this machine".into());
     let gateway = if status.metalink { "that of this LAN, by a metalink" } else { "the nearest" };
     let mut rows =
         vec![("client", format!("{name}, protocol {}", status.protocol)), ("state", connection(&status.path))];
@@ -180,7 +180,7 @@ fn encryption(state: &EncryptionStatus) -> String {
     let reason = state.problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
     let text = match (state.active, &state.router) {
         (true, Some(router)) => format!("yes, with router {router}"),
-        (true, None) => "yes; the router's certificate is not checked without --authority".into(),
+        (true, None) => "yes; the router's certificate is not checked without --ca-cert".into(),
         (false, _) if state.required => format!("required, but there are no keys yet{reason}"),
         (false, _) => format!("no, packets are in the clear{reason}"),
     };
@@ -243,7 +243,7 @@ fn registration_rows(status: &RegistrationStatus) -> Rows {
         None => "not registered".into(),
     };
     let draining = if status.draining { "; draining: it gets no new clients" } else { "" };
-    let suppressed = status.suppressed_ms.map(|ms| format!("; suppressed for {}: it gets no clients", age(ms)));
+    let suppressed = status.suppressed_ms.map(|ms| format!("; dampened for {}: it gets no clients", age(ms)));
     let mut rows = vec![
         ("router", format!("{router}, protocol {protocol} of provider {provider}")),
         ("state", format!("{state}{draining}{}", suppressed.unwrap_or_default())),
@@ -333,7 +333,7 @@ MTU         1456 bytes";
         };
         assert_eq!(state(false, true, Some("revoked")), "required, but there are no keys yet: revoked");
         assert_eq!(state(false, false, None), "no, packets are in the clear");
-        assert_eq!(state(true, false, None), "yes; the router's certificate is not checked without --authority");
+        assert_eq!(state(true, false, None), "yes; the router's certificate is not checked without --ca-cert");
     }
 
     #[test]

@@ -50,7 +50,8 @@ enum I3Command {
         #[command(flatten)]
         folder: Folder,
     },
-    /// Run a server: it registers for protocol 257, and shares the triggers with the other servers at UDP port 51703.
+    /// Run a server: it registers for protocol 257 (i3), and shares the triggers with the other servers at UDP port
+    /// 51703.
     Server {
         #[command(flatten)]
         router: RegistrationArgs,

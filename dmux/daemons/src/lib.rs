@@ -34,6 +34,7 @@ pub enum Command {
     Controller(controller_cmd::ControllerArgs),
     Switch(switch_cmd::SwitchArgs),
     Router(host_status_cmd::RouterCommand),
+    #[command(name = "multicast-router", visible_alias = "frm")]
     Frm(frm_cmd::FrmArgs),
     I3(i3_cmd::I3Args),
     Client(host_status_cmd::ClientCommand),

@@ -79,8 +79,8 @@ struct JoinArgs {
     /// Treat the server as a --backup while this file exists. Create the file when the server is full.
     #[arg(long, value_name = "FILE")]
     full_while: Option<PathBuf>,
-    /// What happens to the server's flows while its checks fail, its host is silent, or its gateway is dead [default: close
-    /// for UDP, keep for TCP].
+    /// What happens to the server's flows while its checks fail, its host is unresponsive, or its gateway is dead
+    /// [default: close for UDP, keep for TCP].
     #[arg(long, value_enum, value_name = "ACTION")]
     on_failure: Option<OnFailure>,
     /// Forward clients' packets unmodified (direct server return), so that the server sees the clients' addresses. This

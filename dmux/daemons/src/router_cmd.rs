@@ -104,10 +104,11 @@ pub struct RouterArgs {
     /// Address of another router with the same --prefix. The routers forward packets to each other's clients, so
     /// clients keep their addresses when they move between them. Uses UDP port 51701. Repeat for more. "auto" takes all
     /// registered routers of the same provider.
-    #[arg(long, value_name = "ADDRESS|auto", requires = "tun", value_parser = peer)]
+    #[arg(long = "neighbour", aliases = ["neighbor", "peer"], value_name = "ADDRESS|auto")]
+    #[arg(requires = "tun", value_parser = peer)]
     peer: Vec<Peer>,
-    /// Exchange nothing in the clear with peers, as those of earlier releases need.
-    #[arg(long, requires = "peer")]
+    /// Exchange nothing in the clear with neighbours, as those of earlier releases need.
+    #[arg(long = "only-encrypted-neighbours", alias = "only-encrypted-peers", requires = "peer")]
     only_encrypted_peers: bool,
     /// Give the clients' connections this machine's own IPv6 address, for a --prefix that is not routed to it.
     #[arg(long, requires = "tun")]
@@ -172,7 +173,7 @@ struct ReachArgs {
     metrics: MetricsArgs,
 }
 
-/// A value of `--peer`.
+/// A value of `--neighbour`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Peer {
     At(Ipv4Addr),
@@ -328,10 +329,10 @@ async fn serve(args: &RouterArgs, own: RouterState, transport: AnyTransport) -> 
             let fixed =
                 args.peer.iter().filter_map(|peer| if let Peer::At(address) = peer { Some(*address) } else { None });
             let fixed: Vec<_> = fixed.collect();
-            ensure!(!fixed.contains(&args.address), "--peer {}: this is the router's own address", args.address);
+            ensure!(!fixed.contains(&args.address), "--neighbour {}: this is the router's own address", args.address);
             let peers = Peers::open(args.local_address(), &[])
                 .await
-                .with_context(|| format!("--peer: UDP port {PEER_PORT} of {} cannot be bound", args.address))?;
+                .with_context(|| format!("--neighbour: UDP port {PEER_PORT} of {} cannot be bound", args.address))?;
             let is_auto = args.peer.contains(&Peer::Auto);
             let peers = peers.following(own.peers.subscribe(), is_auto.then_some(args.provider), &fixed);
             sink.share(peers.encrypted(args.address, own.renewed.clone(), args.only_encrypted_peers));
@@ -356,7 +357,8 @@ async fn serve(args: &RouterArgs, own: RouterState, transport: AnyTransport) -> 
         }
     } else {
         tracing::warn!(
-            "all packets of clients are dropped: give --tun and --prefix (the kernel routes IPv6), --socket (a program handles them) or --echo (for tests)"
+            "all packets of clients are dropped: give --tun and --prefix (the kernel routes IPv6), --socket (an \
+             application handles them) or --echo (for tests)"
         );
         until_stopped(own, transport, Count).await?
     };
@@ -388,7 +390,11 @@ fn log(protocol: ProtocolId, event: &Event, routed_to: Option<SocketAddrV4>) {
             tracing::info!(%protocol, %gateway, ?keepalive, ?expires_after, "registered");
         }
         Event::Held { remaining } => {
-            tracing::warn!(%protocol, ?remaining, "suppressed, because the registration changed too often (flap dampening): the router gets no clients for this time");
+            tracing::warn!(
+                %protocol,
+                ?remaining,
+                "dampened, because the registration changed too often: the router gets no clients for this time"
+            );
         }
         Event::Moved { from, to } => tracing::info!(%protocol, %from, %to, "another gateway receives the keepalives"),
         Event::Refused { code, text, retry_after } => {

@@ -39,7 +39,7 @@ async fn print_status(files: &Files) -> anyhow::Result<()> {
         .context("no running agent is found; put sudo before the command, or start the agent with `dmux up`")?;
     let status = agent.call(Request::Status).await?;
 
-    print_line(format_args!("site     {}", status.site.as_deref().unwrap_or("none answers")))?;
+    print_line(format_args!("gateway  {}", status.site.as_deref().unwrap_or("none answers")))?;
     for problem in status.problems {
         print_line(format_args!("problem  {problem}"))?;
     }

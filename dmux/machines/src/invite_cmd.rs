@@ -39,8 +39,8 @@ pub struct InviteArgs {
 #[derive(Debug, Subcommand)]
 enum InviteCommand {
     /// Another gateway, with a controller. Its owner can change everything.
-    #[command(visible_alias = "gateway")]
-    Site,
+    #[command(alias = "site")]
+    Gateway,
     /// A protocol router.
     Router {
         /// Number of its protocol. Repeat for more.
@@ -105,7 +105,7 @@ async fn member(api: &ApiArgs, GroupWithPorts { group, last_port }: GroupWithPor
 /// Runs `dmux invite`.
 pub(crate) async fn run(InviteArgs { command, valid_for, uses, api }: InviteArgs) -> anyhow::Result<()> {
     let grants = match command {
-        InviteCommand::Site => vec![Grant::Site { gateway: GatewayId(0) }],
+        InviteCommand::Gateway => vec![Grant::Site { gateway: GatewayId(0) }],
         InviteCommand::Router { protocols, provider } => {
             protocols.into_iter().map(|protocol| Grant::Router { protocol, provider }).collect()
         }

@@ -117,7 +117,7 @@ impl JoinArgs {
         );
         ensure!(
             known.is_some() || !files.configuration().exists(),
-            "this machine has a site already; `dmux up` gives it an agent"
+            "this machine runs a gateway already; `dmux up` gives it an agent"
         );
 
         if let Some(known) = &known
@@ -132,7 +132,11 @@ impl JoinArgs {
         for (option, is_given, fits) in
             [("--address", self.address.is_some(), is_site), ("--port", self.port.is_some(), is_member)]
         {
-            ensure!(fits || !is_given, "{option}: the token is for another kind of machine ({})", token.name);
+            ensure!(
+                fits || !is_given,
+                "{option}: the token is for another kind of machine ({})",
+                dmux_cli::names::shown_grants(&token.name)
+            );
         }
         let has_public_ports = known.is_some_and(|known| {
             known.network.sites.iter().any(|site| site.machine == known.network.own && site.has_one_address)
@@ -291,11 +295,11 @@ pub(crate) async fn run(args: JoinArgs) -> anyhow::Result<()> {
     }
 
     let rest = async {
-        let done = format!("{} has joined as {}", own.name, Grant::list(&own.grants));
+        let done = format!("{} has joined as {}", own.name, Grant::labels(&own.grants));
         let new_grants: Vec<_> = grants.iter().map(Grant::to_string).collect();
         let outcome = args.start.verify(&done, Some(&new_grants)).await?;
         if let Some(site) = outcome.site.as_ref().filter(|_| outcome.works()) {
-            print_line(format_args!("{done}, and uses the site {site}"))?;
+            print_line(format_args!("{done}, and uses gateway {site}"))?;
             outcome.print()?;
         }
         Ok(())
@@ -326,6 +330,6 @@ async fn join_as_operator(token: &Token, name: &str) -> anyhow::Result<()> {
     print_line(format_args!(
         "{} has joined as {}; `dmux status` now uses the context {context}",
         own.name,
-        Grant::list(&own.grants)
+        Grant::labels(&own.grants)
     ))
 }

@@ -24,7 +24,7 @@ const SAY_AFTER: Duration = Duration::from_secs(2);
 
 /// Take this machine out of its network: have it removed there, stop its daemons, and delete its keys and data.
 ///
-/// As with `dmux machine remove`, the tokens that this machine may know end, too. Afterwards the machine can
+/// As with `dmux machine remove`, the tokens that this machine may know become invalid. Afterwards the machine can
 /// join again with a new token, or start a new network. To stop dmux for a while, use
 /// `dmux down`.
 #[derive(Debug, Args)]

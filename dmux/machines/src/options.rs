@@ -2,10 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
+/// Other names of the daemons' options, each with the name that the agent uses. That is the oldest name, because an
+/// agent that outlives a downgrade starts the earlier release's binary.
+const ALIASES: [(&str, &str); 2] = [("--neighbour", "--peer"), ("--neighbor", "--peer")];
+
 /// One option with its values, in the owner's own words.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct OneOption {
-    /// As `--mtu`, also if it was written `--mtu=1300`.
+    /// As `--mtu`, also if it was written `--mtu=1300`, and never an alias.
     name: String,
     words: Vec<String>,
 }
@@ -74,13 +78,19 @@ impl From<Vec<String>> for Options {
             match options.last_mut() {
                 Some(last) if !word.starts_with("--") => last.words.push(word),
                 _ => {
-                    let name = word.split_once('=').map_or(word.as_str(), |(name, _)| name).to_owned();
+                    let written = word.split_once('=').map_or(word.as_str(), |(name, _)| name);
+                    let name = agents_name(written).to_owned();
                     options.push(OneOption { name, words: vec![word] });
                 }
             }
         }
         Self(options)
     }
+}
+
+/// The name under which an owner's option replaces the agent's own.
+fn agents_name(written: &str) -> &str {
+    ALIASES.iter().find(|(alias, _)| *alias == written).map_or(written, |(_, name)| name)
 }
 
 impl From<Options> for Vec<String> {

@@ -103,7 +103,7 @@ pub(crate) fn check_ports() -> anyhow::Result<()> {
 /// Linux also gives dmux's ports to outgoing connections, and keeps them for a minute after their end.
 fn taken_port(protocol: &str, port: u16) -> String {
     format!(
-        "{protocol} port {port} is not free; `ss -tuanp sport {port}` shows its program. If that is only a closed \
+        "{protocol} port {port} is not free; `ss -tuanp sport {port}` shows its process. If that is only a closed \
          connection, repeat the command in a minute"
     )
 }

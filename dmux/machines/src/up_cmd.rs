@@ -165,7 +165,10 @@ impl UpArgs {
     }
 
     fn refuse_options_of_gateways(&self) -> anyhow::Result<()> {
-        ensure!(self.ipv6.is_none(), "--ipv6: this machine is no site; join with a token of `dmux invite router`");
+        ensure!(
+            self.ipv6.is_none(),
+            "--ipv6: this machine is not a gateway; join with a token of `dmux invite router`"
+        );
         ensure!(
             self.address.is_none(),
             "--address: this machine is no gateway; for a gateway's new address, use --gateway"
@@ -327,7 +330,7 @@ impl UpArgs {
         let invited =
             patiently(async || api.machines().await?.invite_machine(request.clone()).await.map_err(status_error));
         let token = parse_token(
-            &invited.await.context("the site's controller issues no token; see its log")?.into_inner().token,
+            &invited.await.context("the gateway's controller issues no token; see its log")?.into_inner().token,
         )?;
 
         let name = site.gateway.name.replace(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c), "-");
@@ -364,7 +367,7 @@ impl UpArgs {
         if !file.exists() {
             let outcome = self.start.verify("this machine is up", None).await?;
             if let Some(site) = outcome.site.as_ref().filter(|_| outcome.works()) {
-                print_line(format_args!("this machine is up, and uses the site {site}"))?;
+                print_line(format_args!("this machine is up, and uses gateway {site}"))?;
                 outcome.print()?;
             }
             return Ok(());
@@ -385,7 +388,7 @@ impl UpArgs {
             "Next:
   dmux invite client                   a token for a laptop
   dmux invite member --group 80/tcp    for a web server, also behind a NAT
-  dmux invite site                     for another gateway
+  dmux invite gateway                  for another gateway
   dmux status",
         )
     }

@@ -27,7 +27,7 @@ fn with_a_server() -> Network {
 fn a_server_joins_and_follows_its_settings_until_it_is_stopped() {
     inside(|| {
         let mut net = with_a_server();
-        net.shows("server", "agent status", "site     berlin");
+        net.shows("server", "agent status", "gateway  berlin");
 
         net.sh("server", "echo 'no TOML' >dmux/machine/options.toml");
         wait("the agent names the file", || net.process("server").log().contains("options.toml").then_some(()));
@@ -83,7 +83,7 @@ fn machines_and_operators_leave_a_revoked_site_that_claims_a_quorum() {
         // The laptop reaches only one of the remaining sites.
         net.sh("laptop", "ip route add 203.0.113.2 via 10.0.0.1");
         net.forgets("laptop", "berlin");
-        net.shows("laptop", "agent status", "site     paris");
+        net.shows("laptop", "agent status", "gateway  paris");
 
         // Only the remaining sites know of the revocation.
         net.shows("oslo", "get machines", "revoked");

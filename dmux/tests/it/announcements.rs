@@ -130,7 +130,7 @@ fn without_announce_an_operator_has_to_withdraw_the_prefixes() {
     let api = gateway.api.address().to_string();
     assert_eq!(get(&api)["state"], "not configured");
     let drained = succeed(&["gateway", "drain", "1", "--api", &api]);
-    assert!(drained.contains("withdraw 198.51.100.0/24 at the site's router"), "{drained}");
+    assert!(drained.contains("withdraw 198.51.100.0/24 at the upstream router"), "{drained}");
 }
 
 #[test]

@@ -49,6 +49,12 @@ fn earlier_names_work_at_a_controller() {
         ),
         ("metanet set 42 --name voice --by-owner", "metanet create 42 --name voice --by-owner"),
         ("metanet delete --protocol 41", "metanet remove 41"),
+        ("invite site", "invite gateway"),
+        ("group set web --margin-ms 20 --within-ms 50", "group set web --margin 20ms --within 50ms"),
+        (
+            "config set --protocol 41 --policy weighted --margin-ms 5",
+            "config set --protocol 41 --policy weighted --margin 5ms",
+        ),
         (
             "metanet serve --protocol 41 --approve-up-to 1M --only 02:00:00:00:01:02",
             "metanet admit 41 --admit-up-to 1M --allow 02:00:00:00:01:02",
@@ -111,6 +117,8 @@ fn earlier_names_work_on_a_host() {
     // An empty network namespace, so that no command reaches anything.
     let isolated = || namespace::apart(env!("CARGO_BIN_EXE_dmux").as_ref());
     let site = "site new --name berlin --address 192.0.2.1 --interface absent --credentials .";
+    let router = "--address 192.0.2.1 --provider 7 --credentials absent";
+    let ipv6_router = format!("router {router} --protocol 41 --tun v6 --prefix 2001:db8:7::/48");
     for (earlier, documented) in [
         (
             "ca router --issuer . --address 192.0.2.1 --name r --out r",
@@ -127,6 +135,13 @@ fn earlier_names_work_on_a_host() {
             "context create berlin --api berlin:1 --credentials absent",
         ),
         ("context delete berlin", "context remove berlin"),
+        (&format!("{site} --authority absent"), &format!("{site} --ca-cert absent")),
+        ("client --encrypt require --authority absent", "client --encrypt require --ca-cert absent"),
+        (&format!("frm {router}"), &format!("multicast-router {router}")),
+        (
+            &format!("{ipv6_router} --peer auto --only-encrypted-peers"),
+            &format!("{ipv6_router} --neighbour auto --only-encrypted-neighbours"),
+        ),
         ("lab --json --keep .", "lab -o json --keep ."),
         (
             "ping --protocol 41 --client 127.0.0.1 --service 127.0.0.1 --via 127.0.0.1:1",

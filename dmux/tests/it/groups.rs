@@ -73,7 +73,7 @@ fn programs_share_an_address() {
             &["member", "--group", WEB, "--serve", "203.0.113.2:8080", "--unchecked", "--api", &api],
             &["no such group"],
         );
-        refused(&["group", "create", "203.0.113.9:80/tcp", "--name", "web", "--api", &api], &["dmux-prefix"]);
+        refused(&["group", "create", "203.0.113.9:80/tcp", "--name", "web", "--api", &api], &["anycast prefix"]);
         succeed(&["group", "create", WEB, "--name", "web", "--api", &api]);
         let mut first_member = join(&gateway, WEB, 2, &[]);
         let mut old = connect_to(&here, 2);

@@ -199,14 +199,14 @@ fn hand_a_client_over(encrypt: &str, peer: Option<&str>) {
     let [one, two] = [2, 3]
         .map(|port| (gateway.certify(&format!("r{port}"), 7, host_address(port)), host_address(port).to_string()));
     let first_router =
-        router_with(&gateway, &first, 2, &one.0, &["--peer", peer.unwrap_or(&two.1), "--encrypt", encrypt]);
+        router_with(&gateway, &first, 2, &one.0, &["--neighbour", peer.unwrap_or(&two.1), "--encrypt", encrypt]);
     let client = client(&gateway, &here, "client", &["--encrypt", encrypt]);
     let mut stream = connect(&here, server);
     talk(&mut stream);
     let mut second_router =
         router_with(&gateway, &second, 3, &two.0, &["--peer", peer.unwrap_or(&one.1), "--encrypt", encrypt]);
     wait("two routers are registered", || (gateway.api.routers()?.len() == 2).then_some(()));
-    let has_peer = |router: &Process| peer.is_none() || router.log().contains("is a peer now");
+    let has_peer = |router: &Process| peer.is_none() || router.log().contains("is a neighbour now");
     wait("they know each other", || (has_peer(&first_router) && has_peer(&second_router)).then_some(()));
     // New clients get the second router, and with another address the client counts as new.
     first_router.signal(Signal::USR1).unwrap();

@@ -290,7 +290,7 @@ fn settings_are_checked_exported_and_applied() {
         refuses("group create [2001:db8::20]:81/tcp --name other", "belongs to 198.51.100.20");
         refuses("group create modern --ipv6 2001:db8::22", "cannot change");
         refuses("group create modern --ipv6 none", "only its IPv6 address");
-        refuses("group create 248.0.0.1:80/tcp --name twin", "not in the dmux-prefix");
+        refuses("group create 248.0.0.1:80/tcp --name twin", "not in the anycast prefix");
 
         sites.run(1, "group create [2001:db8::a]:5000-5009/udp --name range");
         let settings = sites.run(1, "export");

@@ -101,7 +101,7 @@ fn bad_tokens_are_refused_with_their_cause() {
             ("hello".to_owned(), "dmux invite"),
             ("--file /dev/zero".to_owned(), "cannot be read"),
             (changed(|token| token.addresses = vec!["203.0.113.2".into()]), "another network"),
-            (changed(|token| token.addresses = vec!["203.0.113.254".into()]), "no site answers"),
+            (changed(|token| token.addresses = vec!["203.0.113.254".into()]), "no gateway answers"),
             (format!("{good} --port 80"), "another kind"),
             (format!("{good} --name <b>"), "letters"),
             (format!("{good} -- --nonsense"), "--nonsense"),

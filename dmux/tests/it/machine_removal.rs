@@ -124,7 +124,7 @@ fn the_leader_of_two_gateways_is_removed_and_its_name_is_free() {
         net.refuses("berlin", &format!("join --foreground {token}"), "withdrawn");
         net.start("berlin", &format!("join {}", net.run("paris", "invite site")));
         let machines = net.run("berlin", "get machines");
-        assert!(machines.contains("site 3") && !machines.contains("berlin+"), "{machines}");
+        assert!(machines.contains("gateway 3") && !machines.contains("berlin+"), "{machines}");
     });
 }
 

@@ -146,11 +146,11 @@ fn an_http_status_or_a_script_decides() {
         });
         let options = ["--check", "http://www.example.org/up", "--expect", "200", "--fall", "1", "--rise", "1"];
         let mut by_http = member(&gateway, &server, 1, WEB, &options);
-        wait_for_line(&by_http, 1, "yet, because it answers GET /up with status 503");
+        wait_for_line(&by_http, 1, "yet, because it responds to GET /up with status 503");
         status.store(200, Ordering::Relaxed);
         wait_for_line(&by_http, 2, "is a member of");
         status.store(204, Ordering::Relaxed);
-        wait_for_line(&by_http, 3, "keeps its connections, because it answers GET /up with status 204");
+        wait_for_line(&by_http, 3, "keeps its connections, because it responds to GET /up with status 204");
         by_http.terminate().unwrap();
         assert!(by_http.succeeds().unwrap());
 

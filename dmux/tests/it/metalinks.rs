@@ -132,7 +132,7 @@ fn a_claim_that_cannot_be_programmed_is_rolled_back() {
             "metalink claim --gateway 1 --link {link} --port {port} --mac {mac} --protocol 41 --rate 10M --lease long"
         )
     };
-    let no_link = "site configuration has no access link \"attic\"";
+    let no_link = "configuration has no access link \"attic\"";
     operator.may_not(&claim("attic", 1), &["could not program its switch", no_link]);
     operator.may_not(&claim("lan", 3), &["port 3 is not one of access link \"lan\""]);
     let told = gateway.api.next(&mut events, "an event", |event| match &event.what {

@@ -24,7 +24,8 @@ fn a_router_reports_that_no_gateway_answers_and_that_it_drops_packets() {
         let router = testbed.start("router", &[&router[..], &more].concat()).unwrap();
         wait("the silence is reported", || router.log().contains("no gateway answers").then_some(()));
         let log = router.log();
-        for words in [&registration[..], "is silent", "all packets of clients are dropped", "--tun", "--socket"] {
+        for words in [&registration[..], "does not respond", "all packets of clients are dropped", "--tun", "--socket"]
+        {
             assert!(log.contains(words), "{words}: {log}");
         }
 

@@ -70,7 +70,7 @@ fn a_node_joins_loses_its_vote_and_leaves_with_its_gateway() {
         let said = String::from_utf8_lossy(&shown.ok()?.stderr).into_owned();
         (1..=4).all(|node| said.contains(&ends(node))).then_some(said)
     });
-    assert!(said.contains("the certificate ends in 19 days; issue a new one"), "{said}");
+    assert!(said.contains("the certificate expires in 19 days; issue a new one"), "{said}");
     assert!(succeed(&["get", "nodes", "-o", "wide", "--api", &apis[0]]).contains("valid for 19 days"));
 
     fourth.kill();

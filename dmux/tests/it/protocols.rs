@@ -134,7 +134,7 @@ fn a_router_is_registered_only_while_its_program_runs() {
                 let output = there.command(DMUX).args(["router", "status"]).output().expect("dmux runs");
                 let shown = String::from_utf8_lossy(&output.stdout);
                 let is_shown =
-                    shown.contains("not registered") && shown.contains("no program listens at 127.0.0.1:6000");
+                    shown.contains("not registered") && shown.contains("no application listens at 127.0.0.1:6000");
                 (is_shown && gateway.api.routers()?.is_empty()).then_some(())
             });
             let program = there.run(|| UdpSocket::bind("127.0.0.1:6000").expect("bound"));

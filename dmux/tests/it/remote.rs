@@ -58,7 +58,7 @@ fn a_certificate_determines_an_operators_permissions() {
     assert!(!done && said.contains("refuses the connection"), "{said}");
     let told = "the remote operator API refused a connection from=\"127.0.0.1\"";
     wait("it is in the controller's log", || process.log().contains(told).then_some(()));
-    assert!(process.log().contains("it trusts another authority"), "{}", process.log());
+    assert!(process.log().contains("it trusts another CA"), "{}", process.log());
     // This operator trusts the controller, but the controller does not trust the operator.
     std::fs::copy(dir.join("operators/ca.crt"), dir.join("eve/ca.crt")).unwrap();
     let (done, said) = as_who("eve", &["get", "groups"]);

@@ -45,7 +45,7 @@ fn a_server_with_a_public_address_is_visited_and_its_faults_are_named() {
         let mut visit = wait("a visit", || Visit::begin(net.cloud.on("berlin"), "203.0.113.1:80"));
 
         net.refuses("server", &join(&net, "member --group 81/tcp"), "listens only on 127.0.0.1");
-        net.refuses("server", &join(&net, "member --group 82/tcp"), "another program of berlin has that port");
+        net.refuses("server", &join(&net, "member --group 82/tcp"), "another process on berlin has that port");
         net.refuses("server", &join(&net, "member --group 83/udp"), "nothing listens on port 83");
         net.run("server", &format!("{} --no-check", join(&net, "member --group 84/tcp")));
 

@@ -62,7 +62,7 @@ impl Lan {
 
     /// Writes a configuration, and starts the controller by the printed command.
     fn start(&self, n: usize, more: &str) -> Process {
-        let printed = self.site_new(n, &format!("--credentials cert{n} --authority providers/ca.crt {more}")).unwrap();
+        let printed = self.site_new(n, &format!("--credentials cert{n} --ca-cert providers/ca.crt {more}")).unwrap();
         let arguments = printed.lines().find_map(|line| line.strip_prefix("  dmux controller")).unwrap();
         let mut shell = self.machines[n - 1].command("sh");
         shell.args(["-c", &format!("exec \"$0\" controller {arguments}"), DMUX]).current_dir(self.dir());
@@ -97,9 +97,9 @@ fn a_site_that_would_not_work_is_not_written() {
     inside(|| {
         let lan = Lan::new(1);
         for (more, remedy) in [
-            ("--authority cert1/ca.crt", "this is the controllers' CA"),
-            ("--authority providers/ca.key", "--authority: providers/ca.key"),
-            ("--authority absent", "cannot be read"),
+            ("--ca-cert cert1/ca.crt", "this is the controllers' CA"),
+            ("--ca-cert providers/ca.key", "--ca-cert: providers/ca.key"),
+            ("--ca-cert absent", "cannot be read"),
             ("--controller 1=fd00::1:51720", "in brackets"),
             ("--access eth0,egress-link=1gbit", "is a port already"),
             ("--access eth9", "eth9"),
@@ -118,7 +118,7 @@ fn a_site_that_would_not_work_is_not_written() {
         assert!(!lan.dir().join("site1").exists());
 
         lan.run(1, "ca init --out site1/authority --name other").unwrap();
-        let error = lan.site_new(1, "--authority providers/ca.crt").unwrap_err();
+        let error = lan.site_new(1, "--ca-cert providers/ca.crt").unwrap_err();
         assert!(error.contains("has another certificate"), "{error}");
     });
 }
@@ -156,7 +156,7 @@ fn the_configuration_fits_the_machine() {
         // This machine has the address of the lost node 7.
         lan.machines[1].ip("link set eth0 mtu 9000").unwrap();
         let first = "--controller 7=10.0.0.2:51720,8=10.0.0.8:51720";
-        let printed = lan.site_new(2, &format!("--credentials cert2 --authority providers/ca.crt {first}")).unwrap();
+        let printed = lan.site_new(2, &format!("--credentials cert2 --ca-cert providers/ca.crt {first}")).unwrap();
         assert!(printed.contains("--join 10.0.0.8:51720"), "{printed}");
         assert_eq!(lan.config(2).site.next_hops["upstream"].mtu, 1500);
     });

@@ -191,7 +191,7 @@ fn a_table_that_fills_up_and_a_certificate_that_ends_are_found() {
     let authority = folder.path().join("authority/ca.crt");
     let lasting = fs::read(&authority).unwrap();
     fs::write(&authority, ends_in(19)).unwrap();
-    api.finds("certificate", "ends in 19 days");
+    api.finds("certificate", "expires in 19 days");
     fs::write(&authority, lasting).unwrap();
     api.finds_no("certificate", "");
 }

@@ -31,7 +31,9 @@ pub enum MetalinkProblem {
     NoAnswerInVlan(u16),
     #[error("the metalink has ended, because {0}; it is claimed again")]
     Ended(EndReason),
-    #[error("the metalink is silent, and so is its gateway; check the LAN's switches, their VLANs, and the gateway")]
+    #[error(
+        "the metalink is unresponsive, and so is its gateway; check the LAN's switches, their VLANs, and the gateway"
+    )]
     Silent,
     #[error("the gateway does not answer renewals of the metalink; check that its controller runs")]
     NotRenewed,

@@ -67,7 +67,7 @@ pub async fn find_cause_at(registration: std::net::SocketAddr) -> String {
     }
     // No problem of the path means that the closed port was refused, so something at the address answers.
     finding.path_problem(registration, "--registration").unwrap_or_else(|| {
-        format!("the address is reached, but its port {} is silent; check --registration", registration.port())
+        format!("the address is reached, but its port {} does not respond; check --registration", registration.port())
     })
 }
 

@@ -14,7 +14,7 @@ const ANSWER_LIFETIME: Duration = Duration::from_secs(15);
 
 /// Cause and remedy, for the log and the status.
 const PROBLEM: &str =
-    "the router requires encryption, and this client has none: start it with `--encrypt require --authority ca.crt`";
+    "the router requires encryption, and this client has none: start it with `--encrypt require --ca-cert ca.crt`";
 
 /// Queries to a router that does not answer packets in the clear. Pure.
 #[derive(Debug, Default)]

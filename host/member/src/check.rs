@@ -88,7 +88,7 @@ pub enum CheckError {
     NoQuestion,
     #[error("--expect needs --check tcp, udp, http or https")]
     NoAnswer,
-    #[error("--expect needs --send with --check udp, because the server answers questions only")]
+    #[error("--expect needs --send with --check udp, because the server only responds to requests")]
     UnaskedAnswer,
     #[error("--expect-body needs --check http or https")]
     NoBody,

@@ -70,7 +70,7 @@ pub async fn monitor_health(probe: Probe, policy: HealthPolicy, reports: watch::
         };
         // The kernel completes a handshake even for a server that hangs, so its queue of connections is checked too.
         if result.is_ok() && stall.detect(began.elapsed(), probe.unaccepted().await) {
-            let why = format!("its program has accepted none of its waiting clients for {STALLED_AFTER:?}");
+            let why = format!("its application has accepted none of its waiting clients for {STALLED_AFTER:?}");
             result = Err(Failure::unhealthy(why));
         }
 

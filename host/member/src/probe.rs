@@ -195,11 +195,11 @@ impl Probe {
         if code == dns::NO_ERROR {
             return Ok(());
         }
-        Err(Failure::unhealthy(format!("it answers {} to the DNS question for {name}", dns::code_name(code))))
+        Err(Failure::unhealthy(format!("it responds with {} to the DNS query for {name}", dns::code_name(code))))
     }
 
     fn unanswered(&self, to: SocketAddrV4) -> Failure {
-        let why = format!("{to} does not answer a UDP question within {:?}", self.timeout);
+        let why = format!("{to} does not respond to a UDP request within {:?}", self.timeout);
         Failure { kind: FailureKind::Silent, why }
     }
 }
@@ -406,7 +406,7 @@ mod tests {
         });
         assert_eq!(run("http:/up", ["", ""], server, PATIENCE).await, Ok(()));
         assert_eq!(run("http:/full", ["", "503"], server, PATIENCE).await, Ok(()));
-        let full = unhealthy("it answers GET /full with status 503");
+        let full = unhealthy("it responds to GET /full with status 503");
         assert_eq!(run("http:/full", ["", ""], server, PATIENCE).await, full);
         assert_eq!(run("http:/", ["", ""], server, PATIENCE).await, unhealthy("it does not answer GET / by HTTP"));
         let https = run("https:/up", ["", ""], server, PATIENCE).await.unwrap_err();
@@ -433,7 +433,7 @@ mod tests {
         assert_eq!(check_response(hints, "").await, Ok(()));
         assert_eq!(check_response("HTTP/1.0 200 OK\nno header\n\nan endless stream", "endless").await, Ok(()));
         let busy = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 503 Busy\r\n\r\n";
-        assert_eq!(check_response(busy, "").await, unhealthy("it answers GET / with status 503"));
+        assert_eq!(check_response(busy, "").await, unhealthy("it responds to GET / with status 503"));
     }
 
     #[tokio::test]
@@ -457,7 +457,7 @@ mod tests {
         let silent = UdpSocket::bind(LOCAL).unwrap();
         let server = silent.local_addr().unwrap();
         assert_eq!(run("udp", ["", ""], server, PATIENCE).await, Ok(()), "it need not answer an empty datagram");
-        let why = format!("{server} does not answer a UDP question within 100ms");
+        let why = format!("{server} does not respond to a UDP request within 100ms");
         let unanswered = Err(Failure { kind: FailureKind::Silent, why });
         assert_eq!(run("udp", ["ping", ""], server, SHORT).await, unanswered);
         // The port now refuses all other senders. Closing it is not reliable: a program that another test is starting
@@ -480,7 +480,7 @@ mod tests {
             [&question[..2], &[0x81, code], &question[4..]].concat()
         });
         assert_eq!(run("dns:good.example", ["", ""], names, PATIENCE).await, Ok(()));
-        let failure = unhealthy("it answers SERVFAIL to the DNS question for bad.example");
+        let failure = unhealthy("it responds with SERVFAIL to the DNS query for bad.example");
         assert_eq!(run("dns:bad.example", ["", ""], names, PATIENCE).await, failure);
     }
 
@@ -512,7 +512,7 @@ mod tests {
         assert!(made.success());
         let output = fifo.clone();
         let reader = thread::spawn(move || std::fs::read(output).unwrap());
-        let late = unhealthy(format!("the script {hangs} does not end within 1s"));
+        let late = unhealthy(format!("the script {hangs} does not exit within 1s"));
         assert_eq!(run(&format!("script:{hangs}"), ["", ""], server, Duration::from_secs(1)).await, late);
         // Ends the reader's wait for a writer if the script was too late to be one.
         let _ = std::fs::File::options().write(true).custom_flags(libc::O_NONBLOCK).open(fifo);

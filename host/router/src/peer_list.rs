@@ -80,7 +80,7 @@ impl PeerList {
     /// The payload of the request that is due. `nonce` must be random.
     pub fn request(&mut self, now: Duration, config: &RouterConfig, key: &SigningKey, nonce: u64) -> Option<Vec<u8>> {
         if self.unanswered == WARN_AFTER {
-            tracing::warn!("the gateway does not list this router's peers; upgrade its controller");
+            tracing::warn!("the gateway does not list this router's neighbours; upgrade its controller");
         }
         self.unanswered = self.unanswered.saturating_add(1);
         self.due = now + POLL_INTERVAL;

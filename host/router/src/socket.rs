@@ -188,7 +188,7 @@ impl SocketSink {
         } else if self.batches.add(datagram).is_err() {
             tracing::warn!(
                 length = datagram.len(),
-                "dropped a datagram of the program: it does not begin with the {WAY_LEN} bytes of a client's packet"
+                "dropped a datagram of the application: it does not begin with the {WAY_LEN} bytes of a client's packet"
             );
         }
     }

@@ -21,6 +21,6 @@ pub fn commit() -> &'static str {
 
 /// Adds the metric `dmux_build_info`.
 pub fn write(text: &mut Text) {
-    let mut family = text.family("dmux_build_info", "Always 1; the labels name the running program.");
+    let mut family = text.family("dmux_build_info", "Always 1; the labels name the running binary.");
     family.sample(&[("version", &VERSION), ("commit", &commit())], 1);
 }

@@ -78,7 +78,7 @@ pub enum Unusable {
     Missing(&'static str),
     #[error(transparent)]
     Tls(#[from] rustls::Error),
-    #[error("the clients' authority cannot be used: {0}")]
+    #[error("the clients' CA cannot be used: {0}")]
     Authority(#[from] rustls::server::VerifierBuilderError),
 }
 
@@ -184,7 +184,7 @@ fn config(identity: &TlsIdentity) -> Result<Arc<ServerConfig>, Unusable> {
 
 fn client_verifier(authorities: &[u8]) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>, Unusable> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates("clients' authority", authorities)?);
+    roots.add_parsable_certificates(certificates("clients' CA", authorities)?);
     Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(ring::default_provider())).build()?)
 }
 

@@ -23,9 +23,7 @@ fn certificate(why: &CertificateError) -> String {
             "its certificate is not valid yet; are the clocks right?".into()
         }
         // BadSignature: CAs may have the same name, and then only the signature differs.
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "its certificate is from another authority".into()
-        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => "its certificate is from another CA".into(),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "its certificate was not issued for clients".into()
         }
@@ -37,7 +35,7 @@ fn alerted(alert: AlertDescription) -> String {
     match alert {
         // DecryptError: the CAs have the same name, and only the signature differs.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it trusts another authority than that of this server's certificate".into()
+            "it trusts another CA than that of this server's certificate".into()
         }
         AlertDescription::CertificateExpired => {
             "it rejected this server's certificate as expired; are the clocks right?".into()

@@ -34,7 +34,7 @@ impl Servers {
         authorities: &[u8],
     ) -> Result<Arc<dyn ServerCertVerifier>, Unusable> {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates("servers' authority", authorities)?);
+        roots.add_parsable_certificates(certificates("servers' CA", authorities)?);
         Ok(Arc::new(Verifier(Server {
             web: WebPkiServerVerifier::builder_with_provider(roots.into(), ring::default_provider().into()).build()?,
             name: name.to_owned().try_into().map_err(|_| Error::General(format!("{name:?} is not a DNS name")))?,

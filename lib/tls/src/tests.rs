@@ -77,9 +77,9 @@ async fn refused_clients_have_distinct_reasons() {
     assert_eq!(refusal_reason(&server, ours.client(good()), "server").await, None);
     for (client, name, expected) in [
         (ours.client(None), "server", "it presented no certificate"),
-        (ours.client(Some(others.issue("client", 2999))), "server", "its certificate is from another authority"),
+        (ours.client(Some(others.issue("client", 2999))), "server", "its certificate is from another CA"),
         (ours.client(Some(ours.issue("client", 2001))), "server", "its certificate has expired"),
-        (others.client(good()), "server", "it trusts another authority than that of this server's certificate"),
+        (others.client(good()), "server", "it trusts another CA than that of this server's certificate"),
         (ours.client(good()), "somebody", "it rejected this server's certificate; does it expect another name?"),
     ] {
         assert_eq!(refusal_reason(&server, client, name).await.as_deref(), Some(expected), "{name}");

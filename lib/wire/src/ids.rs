@@ -103,7 +103,7 @@ impl fmt::Debug for MacAddr {
 
 /// Not an Ethernet address.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{0:?} is not an Ethernet address: write six bytes in hexadecimal, as in 02:00:00:00:00:01")]
+#[error("{0:?} is not a MAC address: write six bytes in hexadecimal, as in 02:00:00:00:00:01")]
 pub struct ParseMacError(String);
 
 impl FromStr for MacAddr {

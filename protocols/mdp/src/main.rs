@@ -122,5 +122,5 @@ fn send(endpoint: &Endpoint, to: Address, text: &str) -> io::Result<()> {
             Err(error) => return Err(error),
         }
     }
-    Err(io::Error::other(format!("{to} does not answer: check its program, its control daemon and the router")))
+    Err(io::Error::other(format!("{to} does not answer: check its application, its control daemon and the router")))
 }

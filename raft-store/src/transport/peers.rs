@@ -230,7 +230,7 @@ impl Peers {
     pub(crate) async fn learn(&self, id: u64, incarnation: u64) -> Result<(), String> {
         if id == 0 || incarnation == 0 || id == self.me.node_id {
             return Err(format!(
-                "node {id} with incarnation {incarnation} cannot be a peer of node {}",
+                "node {id} with incarnation {incarnation} cannot be in a cluster with node {}",
                 self.me.node_id
             ));
         }
@@ -276,7 +276,7 @@ impl Peers {
 
     /// Checks that an answer comes from the called peer, and records the peer's level.
     pub(crate) fn check_reply(&self, envelope: Option<&Envelope>, from: u64) -> Result<(), String> {
-        let envelope = envelope.ok_or("the answer has no envelope")?;
+        let envelope = envelope.ok_or("the response has no envelope")?;
         let known = self.incarnation_of(from);
         if envelope.from != from || (known != 0 && known != envelope.from_incarnation) {
             return Err(format!(

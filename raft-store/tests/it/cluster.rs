@@ -331,7 +331,7 @@ async fn members_ask_each_other() {
     let cluster = Cluster::start(rarely()).await;
     let [first, second] = [&cluster.nodes[&1], &cluster.nodes[&2]];
     let why = first.ask(2, "who".into(), SOON).await.unwrap_err().to_string();
-    assert!(why.contains("answers no questions yet"), "{why}");
+    assert!(why.contains("serves no requests yet"), "{why}");
     second.answer(Arc::new(|from, question| {
         Box::pin(async move {
             if question.is_empty() {

@@ -173,7 +173,7 @@ impl AnswerWriter {
         } else {
             self.aborted = true;
             self.send(AnswerPart::Failed(Status::resource_exhausted(format!(
-                "{MAX_WAITING_BYTES} bytes of answers are queued for slow clients: read faster, or less at once"
+                "{MAX_WAITING_BYTES} bytes of responses are queued for slow clients: read faster, or less at once"
             ))));
         }
     }
@@ -198,7 +198,7 @@ impl Stream for Answer {
         let message = match piece {
             AnswerPart::Plain(message) => Ok(message),
             AnswerPart::Encoded(waiting) => v1::ReadResponse::decode(waiting.bytes.as_slice())
-                .map_err(|e| Status::internal(format!("an answer could not be decoded again: {e}"))),
+                .map_err(|e| Status::internal(format!("a response could not be decoded again: {e}"))),
             AnswerPart::Failed(status) => Err(status),
         };
         if message.as_ref().is_ok_and(|message| message.entities.len() >= CHUNK_ENTITIES) {

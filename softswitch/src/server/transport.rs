@@ -33,7 +33,7 @@ pub enum ServeError {
     #[error("TLS cannot be set up: {0} (certificates and the key are PEM files, and the key is the certificate's)")]
     Tls(String),
     /// A packet thread has ended. The switch would accept writes but forward no packets.
-    #[error("a packet thread has ended: restart the switch (the log has the reason)")]
+    #[error("a packet thread has exited: restart the switch (the log has the reason)")]
     PacketThread,
 }
 

@@ -180,7 +180,7 @@ fn an_interface_has_one_port_at_a_time() {
     let (first, [a, b]) = cable("f", 1, 1);
     let second = portal_switch();
     let error = second.add_port(&"1@xdp:f1".parse().unwrap()).unwrap_err().to_string();
-    assert!(error.contains("end the other XDP program"), "{error}");
+    assert!(error.contains("remove the other XDP program"), "{error}");
     drop(first);
     let (a, b) = (a.attach(&second, 1, "xdp:f1"), b.attach(&second, 2, "xdp:f2"));
     wire(&second, 1, 2);

@@ -284,7 +284,7 @@ impl Answer {
     /// `to_come` is the number of entities that will still be read by key.
     fn check_length(&self, to_come: usize) -> Result<(), Refused> {
         if self.entities.len() + to_come > MAX_ENTITIES {
-            let message = format!("the answer has more than {MAX_ENTITIES} entities: split the read");
+            let message = format!("the response has more than {MAX_ENTITIES} entities: split the read");
             return Err(Refused::new(Code::ResourceExhausted, message));
         }
         Ok(())

@@ -58,7 +58,7 @@ pub enum AuthorityError {
     /// There is no certificate in the text.
     #[error("there is no certificate in it; give the PEM file that `dmux ca init` wrote as ca.crt")]
     None,
-    #[error("{0} certificates are too many; at most {MAX_AUTHORITIES} authorities are trusted")]
+    #[error("{0} certificates are too many; at most {MAX_AUTHORITIES} CAs are trusted")]
     TooMany(usize),
     /// A certificate cannot be parsed. Its position, and the reason.
     #[error("certificate {0} in it cannot be read ({1}); give the PEM file that `dmux ca init` wrote as ca.crt")]
@@ -75,7 +75,7 @@ pub enum ChainError {
     #[error("certificate {0} of the chain cannot be read; send DER, the holder's first")]
     Unreadable(usize),
     /// There is no path to an authority.
-    #[error("the chain does not end at an authority of this network; get certificates from its operator")]
+    #[error("the chain does not end at a CA of this network; get certificates from its operator")]
     UnknownAuthority,
     #[error("a certificate of the chain expired {0} s ago; renew it")]
     Expired(u64),
@@ -91,7 +91,7 @@ pub enum ChainError {
     #[error("the router's certificate does not name {0}; issue one that does, with `dmux ca router --address {0}`")]
     Address(Ipv4Addr),
     /// The authority certified another provider, or none.
-    #[error("the authority certified {certified}, not provider {wanted}")]
+    #[error("the CA certified {certified}, not provider {wanted}")]
     Provider {
         /// The value in the registration.
         wanted: ProviderId,
@@ -99,7 +99,7 @@ pub enum ChainError {
         certified: String,
     },
     /// The provider is not certified for the protocol.
-    #[error("provider {provider} is not certified for protocol {wanted}; ask the authority to permit it")]
+    #[error("provider {provider} is not certified for protocol {wanted}; ask the operator of the CA to permit it")]
     Protocol {
         provider: ProviderId,
         /// The value in the registration.
@@ -109,7 +109,7 @@ pub enum ChainError {
     #[error("the certificate does not name endpoint {0}; issue one that does, with `dmux ca endpoint --mac {0}`")]
     Endpoint(MacAddr),
     /// An endpoint's certificate was not issued by an authority.
-    #[error("the endpoint's certificate is not signed by an authority itself; issue it with `dmux ca endpoint`")]
+    #[error("the endpoint's certificate is not signed by a CA itself; issue it with `dmux ca endpoint`")]
     NotByAuthority,
     /// The server's certificate does not contain the group.
     #[error("the server's certificate does not name group {0}; issue one that does, with `dmux ca member --group {0}`")]
@@ -118,7 +118,7 @@ pub enum ChainError {
     #[error("the server's certificate does not name {0}; issue one that does, with `dmux ca member --address {0}`")]
     Member(Ipv4Addr),
     /// A server's certificate was not issued by an authority.
-    #[error("the server's certificate is not signed by an authority itself; issue it with `dmux ca member`")]
+    #[error("the server's certificate is not signed by a CA itself; issue it with `dmux ca member`")]
     MemberNotByAuthority,
 }
 
@@ -415,8 +415,7 @@ fn invalid(error: &webpki::Error) -> ChainError {
         webpki::Error::NameConstraintViolation => "a name is outside of what its issuer may certify".into(),
         webpki::Error::PathLenConstraintViolated => "a provider has issued more levels than it may".into(),
         webpki::Error::InvalidSignatureForPublicKey => {
-            "a signature does not verify; a certificate was damaged, or comes from another authority of the same name"
-                .into()
+            "a signature does not verify; a certificate was damaged, or comes from another CA of the same name".into()
         }
         other => truncate(&other.to_string(), MAX_ERROR_TEXT).to_owned(),
     };

@@ -149,7 +149,7 @@ impl AnnounceConfig {
         }
 
         if self.neighbours.is_empty() {
-            return Err("neighbours: there is none; add an [[announce.neighbours]] for each router of the site".into());
+            return Err("neighbours: there is none; add an [[announce.neighbours]] for each upstream router".into());
         }
         if self.neighbours.len() > MAX_NEIGHBOURS {
             return Err(format!("neighbours: {} neighbours; give at most {MAX_NEIGHBOURS}", self.neighbours.len()));
@@ -182,7 +182,7 @@ impl NeighbourConfig {
         let Self { address, source, .. } = self;
         check_as("as", self.remote_as)?;
         if *address == gateway || Some(address) == source.as_ref() {
-            return Err(format!("address: {address} is this site's own; give the router's"));
+            return Err(format!("address: {address} is this gateway's own; give the router's"));
         }
         let ip = IpAddr::V4(*address);
         if ip.is_unspecified() || ip.is_multicast() || address.is_broadcast() {

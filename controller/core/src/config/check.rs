@@ -55,7 +55,8 @@ impl ControllerConfig {
             }
             if self.dmux.prefix.contains(flows.address()) || flows.contains(self.dmux.prefix.address()) {
                 return Err(format!(
-                    "gateway.flow_addresses: {flows} and the dmux-prefix {} overlap; give addresses that lead to this gateway alone",
+                    "gateway.flow_addresses: {flows} and the anycast prefix {} overlap; give addresses that lead to \
+                     this gateway alone",
                     self.dmux.prefix
                 ));
             }

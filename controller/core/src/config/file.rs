@@ -202,7 +202,7 @@ impl ConfigFile {
                 return wrong("is not an address that a router can have");
             }
             if self.dmux.prefix.contains(*address) {
-                return wrong("lies in the dmux-prefix, which leads to all gateways; give that of the next router");
+                return wrong("lies in the anycast prefix, which leads to all gateways; give that of the next router");
             }
         }
         Ok(())
@@ -218,7 +218,7 @@ impl ConfigFile {
             return Err(format!("is not an address that a host can have; {REMEDY}"));
         }
         if self.dmux.prefix.contains(own.address) {
-            return Err(format!("lies in the dmux-prefix, which leads to all gateways; {REMEDY}"));
+            return Err(format!("lies in the anycast prefix, which leads to all gateways; {REMEDY}"));
         }
 
         let neighbours = self.routing.announce.iter().flat_map(|announce| &announce.neighbours);
@@ -302,7 +302,7 @@ pub(super) mod tests {
             ("10.0.11.1/24", "10.0.11.0/24", "site.ports[1].address: 10.0.11.0/24 is not an address that a host"),
             ("10.0.11.1/24", "10.0.11.254/24", "belongs to a router"),
             ("10.0.11.1/24", "10.0.11.253/24", "belongs to a router"),
-            ("10.0.11.1/24", "198.51.100.9/24", "lies in the dmux-prefix"),
+            ("10.0.11.1/24", "198.51.100.9/24", "lies in the anycast prefix"),
             ("10.0.11.1/24", "10.0.12.1/24", "next hop second, 10.0.11.254"),
             ("number = 1,", "number = 1, rate = \"95\",", "95 bit/s is below 100 kbit/s; write a unit"),
             ("[site]", "[site]\nmetalink_dscp = 64", "site.metalink_dscp: 64 is above 63"),

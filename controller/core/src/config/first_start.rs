@@ -89,7 +89,8 @@ impl ControllerConfig {
         }
         if prefix.contains(address) {
             return wrong(&format!(
-                "lies in the dmux-prefix {prefix}, which every gateway announces; give one that leads to this gateway alone"
+                "lies in the anycast prefix {prefix}, which every gateway announces; give one that leads to this \
+                 gateway alone"
             ));
         }
         Ok(())
@@ -135,7 +136,7 @@ mod tests {
             ("cluster.members.1", "10.0.1.1:51720", "the gateway's address"),
             ("cluster.members.2", "10.0.1.10:51720", "is node 1's address as well"),
             ("cluster.members.0", "10.0.3.10:51720", "node ids begin with 1"),
-            ("gateway.address", "198.51.100.9", "lies in the dmux-prefix 198.51.100.0/24"),
+            ("gateway.address", "198.51.100.9", "lies in the anycast prefix 198.51.100.0/24"),
             ("gateway.address", "224.0.0.5", "not an address that a host can have"),
         ] {
             let error = members(|draft| draft.set(key, value)).expect_err(value);

@@ -128,7 +128,7 @@ impl fmt::Display for Reason {
         match self {
             Self::OtherProvider { asked } => write!(f, "the client requests provider {asked}"),
             Self::Silent => f.write_str("its keepalives have stopped, or it answers no checks"),
-            Self::Dampened => f.write_str("it flapped, and is suppressed for a while"),
+            Self::Dampened => f.write_str("it flapped, and is dampened for a while"),
             Self::Suspect => f.write_str("its gateway does not answer"),
             Self::Draining => f.write_str("it drains: it gets no new clients"),
             Self::Farther { by } => write!(f, "it is farther by {:.3} ms", ms(by)),

@@ -56,7 +56,7 @@ impl AnycastPrefix {
             return Err(format!("{prefix} is wider than a /{MIN_LENGTH}; announce only addresses that are yours"));
         }
         if prefix.contains(config.dmux_prefix.address()) && prefix.length() <= config.dmux_prefix.length() {
-            return Err(format!("{prefix} holds the dmux-prefix {}; give a part of it", config.dmux_prefix));
+            return Err(format!("{prefix} holds the anycast prefix {}; give a part of it", config.dmux_prefix));
         }
         if !prefix.contains(*registration) {
             return Err(format!("registration address {registration} is outside {prefix}"));

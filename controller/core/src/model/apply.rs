@@ -125,7 +125,7 @@ impl Model {
         if let Some(inside) = self.state.gateways.values().find(|gateway| config.dmux_prefix.contains(gateway.unicast))
         {
             return Err(Refusal::BadConfig(format!(
-                "dmux_prefix {} holds {}, the unicast address of gateway {}",
+                "the anycast prefix {} holds {}, the unicast address of gateway {}",
                 config.dmux_prefix, inside.unicast, inside.id.0
             )));
         }

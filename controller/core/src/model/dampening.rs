@@ -78,7 +78,7 @@ impl Dampening {
         if self.ceiling() < u64::from(suppress) {
             return Err(format!(
                 "dampening.max_suppress_s is {max_suppress_s}: a penalty that decays from suppress ({suppress}) to reuse \
-                 ({reuse}) takes longer, so no router would ever be suppressed; give more"
+                 ({reuse}) takes longer, so no router would ever be dampened; give more"
             ));
         }
         Ok(())

@@ -205,7 +205,7 @@ fn check_gateway(gateway: &Gateway, config: &Config) -> Result<(), Refusal> {
     }
     if config.dmux_prefix.contains(gateway.unicast) {
         return bad(format!(
-            "its unicast address {} lies in the dmux-prefix {}, which every gateway announces",
+            "its unicast address {} lies in the anycast prefix {}, which every gateway announces",
             gateway.unicast, config.dmux_prefix
         ));
     }

@@ -137,7 +137,7 @@ impl Group {
     fn check(&self, model: &Model) -> Result<(), String> {
         let GroupAddress { address, transport } = self.address;
         if !model.is_for_groups(*address.ip()) {
-            return Err(format!("{} is not in the dmux-prefix {}", address.ip(), model.config().dmux_prefix));
+            return Err(format!("{} is not in the anycast prefix {}", address.ip(), model.config().dmux_prefix));
         }
         let is_port_of_dmux = (transport, address.port()) == (Transport::Udp, DMUX_PORT);
         if address.port() == 0 || is_port_of_dmux {

@@ -393,7 +393,7 @@ fn check_registration(registration: &Registration, config: &Config) -> Result<()
     }
     if config.dmux_prefix.contains(*key.router.ip()) {
         return bad(format!(
-            "{} lies in the dmux-prefix {}: packets to it would come back",
+            "{} lies in the anycast prefix {}: packets to it would come back",
             key.router, config.dmux_prefix
         ));
     }

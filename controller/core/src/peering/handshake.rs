@@ -68,7 +68,7 @@ pub fn authenticate(
     };
 
     // Each presented certificate of a known authority is tried as the trust anchor.
-    let mut refusal = refuse("is not of an authority that is known for its cluster; peer again with a new token");
+    let mut refusal = refuse("is not of a CA that is known for its cluster; peer again with a new token");
     for (key, certificate) in keys[1..].iter().zip(issuers).filter(|(key, _)| authorities.contains(key)) {
         let Ok(anchor) = webpki::anchor_from_trusted_cert(certificate) else { continue };
         let time = UnixTime::since_unix_epoch(now.unix);

@@ -29,10 +29,10 @@ use crate::site::{CONTROL_RATE, LanPort, MeterRate};
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum PlanError {
     /// The site configuration has no access link with this name.
-    #[error("the gateway's site configuration has no access link {0:?}")]
+    #[error("the gateway's configuration has no access link {0:?}")]
     NoSuchLink(String),
     /// The endpoint's port does not belong to the access link.
-    #[error("port {port} is not one of access link {link:?} in the gateway's site configuration")]
+    #[error("port {port} is not one of access link {link:?} in the gateway's configuration")]
     NotItsPort {
         port: u16,
         /// The access link.

@@ -86,7 +86,7 @@ impl Registrar {
                 return Ok(None);
             }
             let text = format!(
-                "router {} changed while it is suppressed; the change takes effect when the suppression ends",
+                "router {} changed while it is dampened; the change takes effect when the dampening ends",
                 describe(known)
             );
             let next_check = reuse_at.min(now.mono + POSTPONED_CHECK_INTERVAL);
@@ -282,7 +282,7 @@ impl Registrar {
 /// Refuses a router that is suppressed for the time `wait` (RFC 2439 §4.4).
 fn dampened(wait: Duration) -> Refused {
     let text = format!(
-        "the router flapped and is suppressed for {} s more; it registers again automatically",
+        "the router flapped and is dampened for {} s more; it registers again automatically",
         wait.as_secs().saturating_add(1)
     );
     Refused { retry_after: wait.min(MAX_DAMPENED_PAUSE), ..Refused::new(RefusalCode::Dampened, text) }

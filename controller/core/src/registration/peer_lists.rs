@@ -75,7 +75,8 @@ impl Registrar {
 
         let key = RegistrationKey { protocol: body.protocol, router: body.router };
         let Some(known) = self.sessions.latest_registration(view, &key) else {
-            let refusal = Refused::retry(RefusalCode::NotRegistered, "only registered routers get their peers");
+            let refusal =
+                Refused::retry(RefusalCode::NotRegistered, "only registered routers get the list of the other routers");
             return self.refuse(now, requester, &refusal, Proven::No);
         };
         let public_key = known.public_key;

@@ -270,7 +270,7 @@ impl Registrar {
 fn check_address(config: &Config, router: Ipv4Addr) -> Result<(), Refused> {
     if config.dmux_prefix.contains(router) {
         let text = format!(
-            "{router} lies in the dmux-prefix {}, which belongs to the gateways; give the router's own address",
+            "{router} lies in the anycast prefix {}, which belongs to the gateways; give the router's own address",
             config.dmux_prefix
         );
         return Err(Refused::new(RefusalCode::BadAddress, text));

@@ -48,7 +48,7 @@ impl Registrar {
         if self.is_authority_removed(authority) {
             // The new registration succeeds if the router has a certificate of another CA. Otherwise the router
             // expires.
-            let refusal = Refused::new(RefusalCode::NotRegistered, "its authority is removed");
+            let refusal = Refused::new(RefusalCode::NotRegistered, "its CA is removed");
             return self.refuse(now, requester, &refusal, Proven::No);
         }
 

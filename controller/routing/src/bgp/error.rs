@@ -52,7 +52,7 @@ pub enum SessionError {
     Network,
     #[error("the neighbour sent an unexpected message in the state {0}")]
     Unexpected(State),
-    #[error("the neighbour was silent for the hold time")]
+    #[error("the hold timer expired")]
     HoldTimer,
     #[error("the neighbour does not read what it is sent")]
     SendHoldTimer,

@@ -53,7 +53,7 @@ impl ArpTakeover {
         let active = *ranking.first()?;
         let is_standby = active != cx.gateway();
         if is_standby != cx.planner.is_arp_standby() {
-            tracing::info!(gateway = %active, "another gateway than before answers ARP for the dmux-prefix");
+            tracing::info!(gateway = %active, "another gateway than before answers ARP for the anycast prefix");
             cx.replan(|planner, model| planner.set_arp_standby(model, is_standby));
         }
 

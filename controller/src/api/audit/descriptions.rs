@@ -192,7 +192,7 @@ fn describe_machine_change(model: &Model, command: &Command) -> Option<String> {
         },
         Command::InviteMachine { id, invitation, .. } => new_invitation(id, invitation),
         Command::RemoveMachine { key, .. } => match model.machines().get(key) {
-            Some(machine) => format!("machine {} ({}): removed", machine.name, Grant::list(&machine.grants)),
+            Some(machine) => format!("machine {} ({}): removed", machine.name, Grant::labels(&machine.grants)),
             None => format!("machine with key {key}: removed"),
         },
         Command::WithdrawGroup { key, group, .. } => match model.machines().get(key) {
@@ -293,7 +293,7 @@ fn affected_metalinks(model: &Model, metanet: &Metanet) -> String {
 
 fn new_invitation(id: &Fingerprint, invitation: &MachineInvitation) -> String {
     let machines = counted(invitation.uses_left, "machine");
-    format!("invitation {}: new for {machines}: {}", invitation_name(id), Grant::list(&invitation.grants))
+    format!("invitation {}: new for {machines}: {}", invitation_name(id), Grant::labels(&invitation.grants))
 }
 
 fn peering(model: &Model, change: &PeeringChange) -> String {

@@ -51,7 +51,7 @@ impl GroupsService {
             (None, Some((address, _))) => Some(address),
             // A user must not choose a hidden twin as the address of a new group.
             (None, None) if twin::HIDDEN.contains(twin) && self.store.read(|r| r.group(group).is_none()) => {
-                return Err(Status::invalid_argument(format!("{twin} is not in the dmux-prefix")));
+                return Err(Status::invalid_argument(format!("{twin} is not in the anycast prefix")));
             }
             (None, None) => return Ok(Ipv6Change::Keep),
         };

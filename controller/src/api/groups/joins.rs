@@ -38,7 +38,7 @@ impl GroupsService {
         // The payload with which the gateway checks the server, which the error calls a question.
         let check = request.check;
         if check.as_ref().is_some_and(|question| question.len() > MemberBody::MAX_QUESTION) {
-            return Err(Status::invalid_argument(format!("a question has at most {} bytes", MemberBody::MAX_QUESTION)));
+            return Err(Status::invalid_argument(format!("a request has at most {} bytes", MemberBody::MAX_QUESTION)));
         }
 
         // A share says how the member takes part: its weight, whether it is only a backup, and whether it answers

@@ -249,7 +249,7 @@ impl Listener {
 
         let outcome = propose(store, *command, self.controller.proposal_deadline()).await;
         let invitation = invitation_name(&Token::invitation_of(&join.secret));
-        let grants = Grant::list(&machine.grants);
+        let grants = Grant::labels(&machine.grants);
         let entry = LogEntry {
             at_ms: wall.unix_ms(),
             by: applicant.source.to_string(),
@@ -347,7 +347,8 @@ fn is_hand_made(block: &str, ended: &EndedAuthorities) -> bool {
 fn refusal_of_join(status: Status) -> Refused {
     match status.code() {
         Code::Unavailable => Refused::Unavailable(
-            "the sites have no quorum; the token stays valid, so repeat the command once most of them run".to_owned(),
+            "the gateways have no quorum; the token stays valid, so repeat the command once most of them run"
+                .to_owned(),
         ),
         _ => Refused::Final(status.message().to_owned()),
     }

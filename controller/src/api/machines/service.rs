@@ -67,7 +67,7 @@ fn requested_invitation(request: &v1::InviteMachineRequest, unix_ms: u64) -> Res
 fn new_token(model: &Model, invitation: &MachineInvitation) -> Result<Token, Status> {
     if model.issuers().next().is_none() {
         return Err(Status::failed_precondition(
-            "no site issues certificates; run `dmux up` on each gateway's machine",
+            "no gateway issues certificates; run `dmux up` on each gateway's machine",
         ));
     }
     let Some(secret) = random_bytes() else {

@@ -54,11 +54,12 @@ fn flow_cells(text: &mut Text, statistics: &GroupStatistics) {
         None => Vec::new(),
     };
 
-    let mut used = text.family("dmux_flow_cells_used", "Flow cells of anycast groups that new flows cannot use.");
+    let mut used =
+        text.family("dmux_flow_cells_used", "Entries of the flow table of anycast groups that new flows cannot use.");
     for (protocol, cells) in &by_protocol {
         used.sample(&[("protocol", protocol)], cells.used);
     }
-    let mut all = text.family("dmux_flow_cells", "Flow cells of anycast groups.");
+    let mut all = text.family("dmux_flow_cells", "Entries of the flow table of anycast groups.");
     for (protocol, cells) in &by_protocol {
         all.sample(&[("protocol", protocol)], cells.all);
     }

@@ -71,7 +71,7 @@ impl OwnAnnouncement {
 
 /// The detail for a gateway that announces nothing itself. `reason` is why it would withdraw the prefixes, or empty.
 fn not_configured(reason: &str) -> String {
-    let text = "the configuration has no [announce], so the site's routers announce the prefixes";
+    let text = "the configuration has no [announce], so the upstream routers announce the prefixes";
     if reason.is_empty() { text.into() } else { format!("{text}; they should not now: {reason}") }
 }
 

@@ -274,7 +274,7 @@ impl Clients<'_> {
                 let name = self.model.registration(key).map_or("", |known| &known.registration.name);
                 Problem::new(
                     format!("router {name} ({router}) of protocol {protocol} reports: {:?}", report.problem),
-                    "see the status and the log of its program".to_owned(),
+                    "see the status and the log of its application".to_owned(),
                 )
             });
         }

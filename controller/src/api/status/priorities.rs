@@ -140,7 +140,7 @@ fn overbooked(port: u16, line: Line, shaper: Option<&PortShaping>) -> Option<Pro
 
 /// A port without a queue in the kernel, whose `shaper` in the switch is missing or cannot give metalinks priority.
 fn without_priority(port: u16, shaper: Option<&PortShaping>, is_in_queue_0: bool) -> Option<Problem> {
-    let set_rate = format!("give the port a `rate` just below that of its line in [[site.ports]], {RELOAD}");
+    let set_rate = format!("give the port a `rate` just below that of its link in [[site.ports]], {RELOAD}");
     let (why, remedy) = match shaper {
         None => (
             "its switch has no shaper",

@@ -47,7 +47,7 @@ fn suppressed_router(
         Some(known) => format!("{} ({router})", known.name),
         None => router.to_string(),
     };
-    let cause = format!("router {name} of protocol {protocol} is suppressed, because it has changed too often");
+    let cause = format!("router {name} of protocol {protocol} is dampened, because it has changed too often");
     Problem::new(cause, format!("`dmux router clear-penalty {router}`, once it is stable"))
 }
 

@@ -120,7 +120,7 @@ async fn decide(
     }
     loop {
         print_line("grant it? y, another rate, or n with a reason:")?;
-        let Some(line) = lines.next_line().await.context("the answer cannot be read")? else {
+        let Some(line) = lines.next_line().await.context("the response cannot be read")? else {
             anyhow::bail!("standard input is closed, so no request can be decided; give --admit-up-to");
         };
         match answer(&line) {

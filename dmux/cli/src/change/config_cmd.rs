@@ -48,14 +48,15 @@ struct SetArgs {
     #[arg(long, value_name = "ID")]
     protocol: ProtocolId,
     /// Selection policy: closest (the routers at the closest gateway), closest-router (the routers with the shortest
-    /// path, including that from their gateway), or weighted (by weight, at all gateways within --margin-ms).
+    /// path, including that from their gateway), or weighted (by weight, at all gateways within --margin).
     #[arg(long, value_name = "POLICY")]
     policy: Option<Policy>,
     /// Number of hash buckets over which clients are distributed: a power of two, 16 to 4096.
     #[arg(long, value_name = "N")]
     buckets: Option<u16>,
-    /// With `weighted`: additional distance to the closest gateway, in ms, up to which a gateway's routers are used.
-    #[arg(long, value_name = "MS", value_parser = dmux_wire::units::parse_millis)]
+    /// With `weighted`: additional distance to the closest gateway, such as 5ms, up to which a gateway's routers are
+    /// used.
+    #[arg(long = "margin", alias = "margin-ms", value_name = "TIME", value_parser = dmux_wire::units::parse_millis)]
     margin_ms: Option<u32>,
     /// Restore the defaults.
     #[arg(long, conflicts_with_all = ["policy", "buckets", "margin_ms"])]
@@ -141,8 +142,8 @@ fn shown(config: &Config) -> String {
         time.map_or_else(|| "-".into(), |ms| dmux_wire::units::exact_time(Duration::from_millis(ms.into())))
     };
     format!(
-        "version       {}\ndmux-prefix   {}\nregistration  {}\nservices      {}\nkeepalive     {}\nexpire after  {}\n\
-         drain learn   {}\ndrain idle    {}\n\n{}",
+        "version         {}\nanycast prefix  {}\nregistration    {}\nservices        {}\nkeepalive       {}\n\
+         expire after    {}\ndrain learn     {}\ndrain idle      {}\n\n{}",
         config.version,
         config.dmux_prefix,
         config.registration,

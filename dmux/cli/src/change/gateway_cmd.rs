@@ -183,12 +183,12 @@ fn outcome(gateway: &str, own: &Announcement, draining: bool, changed: bool, aft
         }
         (false, _) if own.has_one_address => format!("gateway {gateway} is not drained: joined machines may use it"),
         (true, NotConfigured) => format!(
-            "gateway {gateway} is drained, but its configuration has no [announce]: withdraw {prefixes} at the site's \
-             router"
+            "gateway {gateway} is drained, but its configuration has no [announce]: withdraw {prefixes} at the \
+             upstream router"
         ),
         (false, NotConfigured) => format!(
             "gateway {gateway} is not drained, but its configuration has no [announce]: announce {prefixes} at the \
-             site's router"
+             upstream router"
         ),
         (true, Withdrawn) if changed => {
             format!("gateway {gateway} has withdrawn {prefixes} after {:.1} s", after.as_secs_f64())
@@ -253,7 +253,7 @@ mod tests {
             ("withdrawn", true, true, true, Some("has withdrawn 198.51.100.0/24 after 5.1 s")),
             ("withdrawn", true, true, false, Some("was drained already")),
             ("not configured", false, true, true, None),
-            ("not configured", true, true, true, Some("withdraw 198.51.100.0/24 at the site's router")),
+            ("not configured", true, true, true, Some("withdraw 198.51.100.0/24 at the upstream router")),
             ("withdrawn", true, false, true, None),
             ("announced", false, false, true, Some("announces 198.51.100.0/24 again")),
             ("announced", false, false, false, Some("was not drained")),

@@ -51,7 +51,7 @@ enum GroupCommand {
         #[command(flatten)]
         api: ChangeArgs,
     },
-    /// Print randomly selected members of a group, so that peers can find each other.
+    /// Print randomly selected members of a group, so that its servers can find each other.
     Discover {
         /// Name or address of the group.
         #[arg(value_name = "GROUP")]
@@ -99,15 +99,15 @@ struct SetArgs {
 #[derive(Debug, Args)]
 struct PolicyArgs {
     /// Selection of members for new flows: closest (the members at the closest gateway that has any), or weighted (by
-    /// weight, the members at all gateways within --margin-ms) [default: closest].
+    /// weight, the members at all gateways within --margin) [default: closest].
     #[arg(long, value_name = "POLICY")]
     policy: Option<Policy>,
-    /// With `weighted`: additional distance to the closest gateway, in ms, up to which a gateway's members are used
-    /// [default: 10].
-    #[arg(long, value_name = "MS", value_parser = parse_millis)]
+    /// With `weighted`: additional distance to the closest gateway, up to which a gateway's members are used
+    /// [default: 10ms].
+    #[arg(long = "margin", alias = "margin-ms", value_name = "TIME", value_parser = parse_millis)]
     margin_ms: Option<u32>,
-    /// Maximum distance of the members' gateway, in ms; 0 for the client's own gateway only [default: any].
-    #[arg(long, value_name = "MS|any", value_parser = within)]
+    /// Maximum distance of the members' gateway, such as 50ms; 0 for the client's own gateway only [default: any].
+    #[arg(long = "within", alias = "within-ms", value_name = "TIME|any", value_parser = within)]
     within_ms: Option<Within>,
     /// Client affinity: send all flows of a client to the same member while the membership is unchanged [default: yes].
     #[arg(long, value_name = "YES|NO", value_parser = parse_yes_or_no)]
@@ -132,7 +132,7 @@ fn ipv6_or_none(text: &str) -> Result<String, std::net::AddrParseError> {
 fn within(text: &str) -> Result<Within, String> {
     match text {
         "any" => Ok(Within(None)),
-        ms => parse_millis(ms).map(|ms| Within(Some(ms))).map_err(|_| "give a number of milliseconds, or any".into()),
+        ms => parse_millis(ms).map(|ms| Within(Some(ms))).map_err(|_| "give a time, such as 50ms, or any".into()),
     }
 }
 
@@ -200,7 +200,7 @@ async fn set(SetArgs { group, name, ipv6, policy, api }: SetArgs, creates: bool)
     let GroupWithPorts { group, last_port } = group;
     let has_options = name.is_some() || ipv6.is_some() || last_port.is_some() || !policy.is_empty();
     ensure!(has_options || !creates, "a new group needs a name: give --name");
-    ensure!(has_options, "nothing to change: give --name, --policy, --margin-ms, --within-ms, --affinity or --copies");
+    ensure!(has_options, "nothing to change: give --name, --policy, --margin, --within, --affinity or --copies");
     let group = group.address(&api).await?;
     let mut client = api.groups().await?;
     let before = known(&mut client, group).await?;

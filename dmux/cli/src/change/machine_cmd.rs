@@ -8,7 +8,7 @@ use dmux_wire::units::counted;
 
 use crate::api_client::{ChangeArgs, status_error};
 use crate::machine_names::{self, Found};
-use crate::names::GroupWithPorts;
+use crate::names::{GroupWithPorts, shown_grants};
 use crate::output::{print_line, print_warning};
 
 const EXAMPLES: &str = "\
@@ -41,8 +41,9 @@ pub struct MachineArgs {
 enum Command {
     /// Remove a machine for good: its key, tunnels and grants, and the tokens that it has made or joined with.
     ///
-    /// A gateway also loses its CAs, its Raft node and its access links, and all open tokens of the network end, because
-    /// a gateway may know any of them. Give the command to a gateway that stays. If the command is interrupted, repeat it.
+    /// A gateway also loses its CAs, its Raft node and its access links, and all open tokens of the network become
+    /// invalid, because a gateway may know any of them. Give the command to a gateway that stays. If the command is
+    /// interrupted, repeat it.
     ///
     /// A removal cannot be undone. To shut a machine out for a while, use `dmux revoke --machine`.
     #[command(alias = "delete", after_help = REMOVE_EXAMPLES)]
@@ -56,7 +57,7 @@ enum Command {
     /// Take one anycast group away from a server. Its other groups and grants stay.
     ///
     /// The gateways end the server's membership and its connections in that group at once. The tokens by which the server
-    /// could get the group back end, too. To give the group back, join with a new token of `dmux invite member`.
+    /// could get the group back become invalid. To give the group back, join with a new token of `dmux invite member`.
     ///
     /// A machine's last grant cannot be withdrawn; use `dmux machine remove`.
     #[command(after_help = WITHDRAW_EXAMPLES)]
@@ -119,7 +120,7 @@ async fn remove(name: &str, api: &ChangeArgs) -> anyhow::Result<()> {
     print_line(format_args!(
         "machine {} ({}) is removed, with {} and {}",
         machine.name,
-        machine.grants.join(", "),
+        shown_grants(&machine.grants.join(", ")),
         counted(reply.registrations, "registration"),
         counted(reply.metalinks, "metalink")
     ))?;
@@ -150,12 +151,12 @@ pub(super) fn warn_of_ways_back(before: &MachineList, machine: &Machine, withdra
     let mut untraced = Vec::new();
     for invitation in &before.invitations {
         if invitation.made_by.is_empty() && !withdrawn.contains(&invitation.id) {
-            untraced.push(format!("{} ({})", invitation.id, invitation.grants.join(", ")));
+            untraced.push(format!("{} ({})", invitation.id, shown_grants(&invitation.grants.join(", "))));
         }
     }
     if !untraced.is_empty() {
         print_warning(format_args!(
-            "these invitations stay open, and their makers are unknown: {}. If {} may have a token, end it with \
+            "these invitations stay open, and their makers are unknown: {}. If {} may have a token, withdraw it with \
              `dmux invite withdraw ID`",
             untraced.join(", "),
             machine.name

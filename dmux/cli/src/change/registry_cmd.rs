@@ -33,8 +33,8 @@ Examples:
 /// Revoke the key of a router, provider, endpoint, server, operator or machine at all gateways.
 ///
 /// All certificates for the key become invalid. Registrations and metalinks that depend on it end at once, and new ones
-/// are refused. The tokens that the key's holder has made or joined with end, too; for a gateway, all open tokens do.
-/// `dmux get revocations` lists revoked keys.
+/// are refused. The tokens that the key's holder has made or joined with become invalid, too; for a gateway, all open
+/// tokens do. `dmux get revocations` lists revoked keys.
 #[derive(Debug, Args)]
 #[command(after_help = REVOKE_EXAMPLES)]
 pub struct RevokeArgs {
@@ -50,7 +50,7 @@ pub struct RevokeArgs {
     /// Note for other operators, at most 128 bytes [default: the certificate's name].
     #[arg(long, default_value = "", hide_default_value = true)]
     note: String,
-    /// Undo the revocation. Tokens that have ended with it stay invalid.
+    /// Undo the revocation. Tokens that became invalid with the key stay invalid.
     #[arg(long)]
     undo: bool,
     #[command(flatten)]
@@ -99,10 +99,10 @@ fn shown(RegistrationName { protocol, router }: &RegistrationName) -> String {
     format!("router {router} of protocol {protocol}")
 }
 
-/// Reset a router's flap penalty, so that it is no longer suppressed (dampened).
+/// Reset a router's flap penalty, so that it is no longer dampened.
 ///
-/// `dmux get routers` shows the state `dampened` for suppressed routers. A registered router gets clients again at
-/// once; another one is accepted at its next attempt to register, within a minute.
+/// `dmux get routers` shows which routers are dampened. A registered router gets clients again at once; another one
+/// is accepted at its next attempt to register, within a minute.
 #[derive(Debug, Args)]
 pub struct ClearPenaltyArgs {
     #[command(flatten)]

@@ -246,7 +246,7 @@ pub fn unconfigured_links(links: &[AccessLink], gateways: &GatewayNames) -> Vec<
     let warning = |link: &AccessLink| {
         let id = link.id.clone().unwrap_or_default();
         format!(
-            "gateway {}: its site configuration has no access link {:?}, so metalinks on it are rolled back",
+            "gateway {}: its configuration has no access link {:?}, so metalinks on it are rolled back",
             gateways.name(id.gateway),
             id.name
         )

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::Columns;
 use crate::input::in_time;
+use crate::names::shown_grants;
 
 /// State of a joined machine, the best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -59,7 +60,7 @@ pub(super) fn machines(list: &[Machine]) -> Columns {
         t.row([
             machine.name.clone(),
             machine.address.clone(),
-            machine.grants.join(", "),
+            shown_grants(&machine.grants.join(", ")),
             source.to_owned(),
             machine.sent_bytes.to_string(),
             machine.received_bytes.to_string(),
@@ -76,7 +77,7 @@ pub(super) fn invitations(list: &[MachineInvitation]) -> Columns {
     for open in list {
         t.row([
             open.id.clone(),
-            open.grants.join(", "),
+            shown_grants(&open.grants.join(", ")),
             open.uses_left.to_string(),
             in_time(open.expires_at_ms),
             if open.made_by.is_empty() { "-".to_owned() } else { open.made_by.clone() },

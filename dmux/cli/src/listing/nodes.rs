@@ -42,7 +42,7 @@ pub fn by_expiry(nodes: Vec<Node>) -> Vec<NodeCertificate> {
 }
 
 pub fn certificates(list: &[NodeCertificate]) -> Columns {
-    let mut t = Columns::new(&["NODE", "STATE", "FILE"], &["ENDS"]);
+    let mut t = Columns::new(&["NODE", "STATE", "FILE"], &["EXPIRES"]);
     let now = unix_now().as_millis() as u64;
     for NodeCertificate { node, certificate } in list {
         let end = certificate.ends_at_ms;

@@ -9,7 +9,7 @@ use super::{Columns, age};
 
 pub(super) fn peers(list: &[Peer]) -> Columns {
     let header = ["NAME", "STATE", "PREFIX", "EXPORTS", "IMPORTS", "OFFERS", "ROUTERS", "GUESTS", "REFUSED"];
-    let more = ["ALL GATEWAYS", "MARGIN", "MAX ROUTERS", "EXPIRE AFTER", "ADDRESSES", "AUTHORITIES", "LAST REFUSAL"];
+    let more = ["ALL GATEWAYS", "MARGIN", "MAX ROUTERS", "EXPIRE AFTER", "ADDRESSES", "CAS", "LAST REFUSAL"];
     let mut t = Columns::new(&header, &more);
     let joined = |list: &[String]| if list.is_empty() { "-".to_owned() } else { list.join(", ") };
     let time = |ms: u32| exact_time(Duration::from_millis(ms.into()));

@@ -113,7 +113,7 @@ fn flow(name: &FlowName, answer: &ExplainedFlow, gateways: &GatewayNames) -> Str
         Some(flow) => {
             let closing = if flow.closing { "; it is being closed" } else { "" };
             let ends =
-                flow.ends_in_ms.map_or_else(String::new, |ms| format!(", ends after {} s of silence", ms / 1000));
+                flow.ends_in_ms.map_or_else(String::new, |ms| format!(", ends after {} s without packets", ms / 1000));
             let _ = writeln!(
                 out,
                 "from port {client_port}: {}, through port {} of the gateway{ends}{closing}",
@@ -204,7 +204,7 @@ pub fn draining_text(draining: &Draining) -> String {
             "this client stays with the old router, because its last packet was {silent} ago; it moves after {idle} without packets"
         ),
         ClientPresence::Idle => {
-            format!("this client has moved, because it was silent for {silent}, longer than {idle}")
+            format!("this client has moved, because it was idle for {silent}, longer than {idle}")
         }
         ClientPresence::New => "this client is new, so it gets the new router".into(),
         ClientPresence::Learning => {

@@ -52,7 +52,7 @@ pub struct StatusArgs {
     /// Wait until all is well, for this time at most [default: 1min].
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "1min", value_parser = parse_time)]
     wait: Option<Duration>,
-    /// Also list what each gateway has to do, with the evidence that it does, and the versions of all programs.
+    /// Also list what each gateway has to do, with the evidence that it does, and the versions of all daemons.
     #[arg(long)]
     all: bool,
     /// Also write a new file for a bug report, in JSON: the status, the settings, and all lists except the clients' flows.
@@ -207,7 +207,7 @@ fn program_table(report: &StatusReport) -> String {
         let version = if version.is_empty() { "an earlier release" } else { version };
         rows.push([machine.clone(), name.clone(), version.to_owned()]);
     }
-    table_of(["MACHINE", "PROGRAM", "VERSION"], rows)
+    table_of(["MACHINE", "DAEMON", "VERSION"], rows)
 }
 
 fn table_of<const COLUMNS: usize>(header: [&str; COLUMNS], rows: Vec<[String; COLUMNS]>) -> String {

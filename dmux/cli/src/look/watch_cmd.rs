@@ -115,7 +115,7 @@ fn what(what: &What, gateways: &GatewayNames) -> String {
             format!("router {} of protocol {} {state}", l.address, l.protocol)
         }
         What::Dampening(d) => {
-            let state = if d.held_out { "suppressed (flap dampening)" } else { "no longer suppressed" };
+            let state = if d.held_out { "dampened, because it has flapped" } else { "no longer dampened" };
             format!("router {} of protocol {} {state}", d.address, d.protocol)
         }
         What::Config(c) => format!("configuration replaced by version {}", c.version),

@@ -312,7 +312,7 @@ pub(crate) async fn run(args: CaArgs) -> anyhow::Result<()> {
             ))?;
             if is_shortened {
                 print_line(format_args!(
-                    "it ends with its issuer's certificate; renew {}, and then this one again",
+                    "it expires with its issuer's certificate; renew {}, and then this one again",
                     args.ca.join(CA_CERTIFICATE_FILE).display()
                 ))?;
             }

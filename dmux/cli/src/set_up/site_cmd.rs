@@ -106,9 +106,10 @@ struct NewArgs {
     /// Directory written by `dmux ca controller`: the certificate with which controllers authenticate each other.
     #[arg(long, value_name = "DIR")]
     credentials: Option<PathBuf>,
-    /// Certificate of the CA that certifies router providers, the same at all sites. It is copied to authority/ca.crt in
-    /// the output directory [default: the file that is there; without one, a site that starts alone creates a CA].
-    #[arg(long, value_name = "FILE")]
+    /// Certificate of the CA that certifies router providers, the same at all gateways. It is copied to
+    /// authority/ca.crt in the output directory [default: the file that is there; without one, a gateway that starts
+    /// alone creates a CA].
+    #[arg(long = "ca-cert", alias = "authority", value_name = "FILE")]
     authority: Option<PathBuf>,
     /// Anycast prefix that all gateways announce. Its first address is the service address, its second the registration
     /// address.
@@ -234,8 +235,8 @@ pub fn run(args: SiteArgs) -> anyhow::Result<()> {
     let is_unreachable = args.credentials.is_some() && *own_member == here(CLUSTER_PORT).to_string();
     if is_unreachable && args.members.is_empty() {
         print_line(format_args!(
-            "No other site can join, because this machine has no IPv4 address towards the next router: before the first \
-             start, write a reachable address in [cluster.members] and cluster.listen"
+            "No other gateway can join, because this machine has no IPv4 address towards the next router: before the \
+             first start, write a reachable address in [cluster.members] and cluster.listen"
         ))?;
     }
     let first = join.as_ref().map_or("--bootstrap".into(), |join| format!("--join {}", quoted(join)));
@@ -289,7 +290,7 @@ impl Link {
 enum Authority {
     /// The output directory has it already.
     Present,
-    /// The text of `--authority`.
+    /// The text of `--ca-cert`.
     Given(String),
     New,
     /// The operator copies it from another site.
@@ -302,9 +303,9 @@ impl Authority {
             Self::Present => Ok(()),
             Self::Missing => {
                 print_warning(format_args!(
-                    "{} is missing, and the controller does not start without it: all sites need the same CA for router \
-                     providers. Copy authority/ca.crt of another site there, without ca.key. If no site has one yet, \
-                     create it once with `dmux ca init`",
+                    "{} is missing, and the controller does not start without it: all gateways need the same CA for \
+                     router providers. Copy authority/ca.crt of another gateway there, without ca.key. If no gateway \
+                     has one yet, create it once with `dmux ca init`",
                     dir.join(CA_CERTIFICATE_FILE).display()
                 ));
                 Ok(create_directories(dir).with_context(|| format!("{}: cannot be created", dir.display()))?)
@@ -316,7 +317,7 @@ impl Authority {
             Self::New => {
                 make_authority(dir, "dmux authority")?;
                 print_line(format_args!(
-                    "CA in {}: all sites need the same ca.crt; keep ca.key elsewhere",
+                    "CA in {}: all gateways need the same ca.crt; keep ca.key elsewhere",
                     dir.display()
                 ))
             }
@@ -356,18 +357,19 @@ impl NewArgs {
                 (None, false) => Authority::Missing,
             });
         };
-        let given = read_authority(file).context("--authority")?;
+        let given = read_authority(file).context("--ca-cert")?;
         let controllers = self.credentials.as_ref().and_then(|dir| read_text(&dir.join(CA_CERTIFICATE_FILE)).ok());
         ensure!(
             controllers.as_ref() != Some(&given),
-            "--authority {}: this is the controllers' CA; give the one for router providers, authority/ca.crt of another site",
+            "--ca-cert {}: this is the controllers' CA; give the one for router providers, authority/ca.crt of \
+             another gateway",
             file.display()
         );
         match present {
             None => Ok(Authority::Given(given)),
             Some(present) if present == given => Ok(Authority::Present),
             Some(_) => bail!(
-                "--authority {}: {} has another certificate and is not overwritten; remove it, or omit --authority",
+                "--ca-cert {}: {} has another certificate and is not overwritten; remove it, or omit --ca-cert",
                 file.display(),
                 target.display()
             ),
@@ -420,7 +422,7 @@ fn controller_port(address: &str) -> anyhow::Result<u16> {
     match address.parse() {
         Ok(SocketAddr::V6(address)) => ensure!(
             !address.ip().is_unicast_link_local() && address.scope_id() == 0,
-            "other sites cannot reach a link-local address; give a routed one"
+            "other gateways cannot reach a link-local address; give a routed one"
         ),
         _ => ensure!(is_name, FORM),
     }

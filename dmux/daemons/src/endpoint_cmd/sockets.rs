@@ -94,7 +94,7 @@ impl Sockets {
         let (path, format) = (config.path.display().to_string(), args.output);
         let (service, mut events) = SocketService::start(config).map_err(start_error)?;
         say(&match format {
-            Format::Table => format!("listening for programs and control daemons at {path}"),
+            Format::Table => format!("listening for applications and control daemons at {path}"),
             Format::Json => json!({ "event": "listening", "path": path }).to_string(),
         });
         let printer = tokio::spawn(async move {

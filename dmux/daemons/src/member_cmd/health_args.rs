@@ -19,8 +19,8 @@ const TIMES: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::fr
 #[command(next_help_heading = "Health check")]
 pub(super) struct HealthArgs {
     /// Check of the server's health [default: the group's protocol]. `tcp`: it accepts connections. `http:/PATH` or
-    /// `https:/PATH`: it answers a GET request. `udp`: something listens on its port, or it answers --send. `dns:NAME`:
-    /// it resolves the name. `script:FILE`: the script exits with status 0. `tcp:PORT`, `udp:PORT` and
+    /// `https:/PATH`: it responds to a GET request. `udp`: something listens on its port, or it responds to --send.
+    /// `dns:NAME`: it resolves the name. `script:FILE`: the script exits with status 0. `tcp:PORT`, `udp:PORT` and
     /// `https://NAME:PORT/PATH` set another port, and the name in the request.
     #[arg(long, value_name = "CHECK", conflicts_with = "unchecked")]
     check: Option<String>,

@@ -92,7 +92,7 @@ pub(crate) async fn carry_frames(settings: &Settings) -> anyhow::Result<()> {
         cables.insert(port, sender);
     }
     let send = |Packet { port, frame, .. }| drop(cables.get(&port).map(|cable| cable.try_send(frame)));
-    exchange(settings.dataplane, ReceiverStream::new(received), send).await.context("BMv2 has ended")
+    exchange(settings.dataplane, ReceiverStream::new(received), send).await.context("BMv2 has exited")
 }
 
 /// Sends frames to BMv2, and passes those that leave its ports to `send`.

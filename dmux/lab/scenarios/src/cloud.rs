@@ -116,7 +116,7 @@ async fn killed_gateway(cloud: &mut Cloud, report: &mut Report) -> anyhow::Resul
     let connection = EchoConnection::begin(cloud.on("laptop"))?;
     connection.go_on(Instant::now()).await?;
     let log = cloud.processes.get("laptop")?.log();
-    let dead = std::cmp::max_by_key("paris", "oslo", |name| log.rfind(&format!("uses the site {name}")));
+    let dead = std::cmp::max_by_key("paris", "oslo", |name| log.rfind(&format!("uses gateway {name}")));
 
     cloud.processes.get(dead)?.kill();
     let pause = connection.go_on(Instant::now()).await?;

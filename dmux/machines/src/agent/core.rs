@@ -181,7 +181,8 @@ impl Core {
         if self.warn_at.is_some_and(|due| now >= due) {
             self.warn_at = None;
             actions.push(Action::Warn(format!(
-                "no site answers in its tunnel; check that one runs, and that firewalls pass UDP to its port {AGENT_PORT}"
+                "no gateway answers in its tunnel; check that one runs, and that firewalls pass UDP to its port \
+                 {AGENT_PORT}"
             )));
         }
         actions
@@ -272,7 +273,7 @@ impl Core {
         if has_moved {
             match self.site_in_use() {
                 Some(site) => {
-                    actions.push(Action::Inform(format!("this machine uses the site {}", site.machine.name)));
+                    actions.push(Action::Inform(format!("this machine uses gateway {}", site.machine.name)));
                     self.has_had_tunnel = true;
                     self.warn_at = None;
                 }

@@ -86,7 +86,7 @@ impl Process {
         let now = Instant::now();
         let name = self.daemon.subject();
         if let Some(Ok(Some(status))) = self.child.as_mut().map(Child::try_wait) {
-            tracing::warn!("the {name} has ended ({status}), and is started again");
+            tracing::warn!("the {name} has exited ({status}), and is started again");
             self.child = None;
             let has_run_for_long = now > self.next_start + PAUSE.max;
             if has_run_for_long {

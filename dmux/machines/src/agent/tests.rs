@@ -283,6 +283,17 @@ fn an_ipv6_router_is_closed_with_and_without_a_routed_prefix() {
     }
 }
 
+#[test]
+fn an_owners_neighbours_replace_the_automatic_ones_under_each_name_of_the_option() {
+    for name in ["--neighbour", "--neighbor", "--peer"] {
+        let mut settings = Settings::default();
+        join(&mut settings, "router 41:2", &format!("--prefix 2001:db8:7::/48 {name} 192.0.2.9"));
+
+        let line = &command_lines(&["router 41:2"], &settings)[0];
+        assert!(line.contains(&format!("{name} 192.0.2.9")) && !line.contains("auto"), "{line}");
+    }
+}
+
 fn own_server(settings: &Settings, network: &Network) -> OwnServer {
     daemons::own_ports(&daemons::of_grants(network, settings, &[])).servers[0]
 }

@@ -42,7 +42,7 @@ impl StartArgs {
         let is_installed = ["/usr/bin/dmux", "/usr/local/bin/dmux"].iter().any(|file| Path::new(file).exists());
         ensure!(
             is_installed,
-            "the units need the program: run `install {} /usr/local/bin/`",
+            "the units need the binary: run `install {} /usr/local/bin/`",
             std::env::current_exe()?.display()
         );
         Ok(())

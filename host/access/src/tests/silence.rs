@@ -80,5 +80,5 @@ async fn a_yielding_lease_without_answers_becomes_silent() {
     rig.run_until("the lease yields", |lan| lan.held(0).is_some_and(|held| held.yields)).await;
 
     rig.gateway = None;
-    rig.run_until("the metalink is silent", |lan| lan.is_silent(0)).await;
+    rig.run_until("the metalink is unresponsive", |lan| lan.is_silent(0)).await;
 }

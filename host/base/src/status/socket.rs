@@ -167,7 +167,7 @@ pub enum StatusError {
     #[error("`dmux {daemon}` ({name}) runs and does not answer; its log may have the reason")]
     Silent { daemon: Daemon, name: String },
     /// The answer has another format.
-    #[error("the answer of `dmux {daemon}` ({name}) cannot be read: {source}; is it of another release?")]
+    #[error("the response of `dmux {daemon}` ({name}) cannot be read: {source}; is it of another release?")]
     Format { daemon: Daemon, name: String, source: serde_json::Error },
     /// The socket fails.
     #[error("the status of {name} cannot be read: {source}")]

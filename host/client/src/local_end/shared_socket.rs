@@ -149,7 +149,7 @@ impl Tunnel {
 
         shared.remove_ended_tunnels();
         if shared.further.len() >= MAX_APPLICATIONS {
-            tracing::warn!(%address, "a program is not served: a client has at most {MAX_APPLICATIONS}");
+            tracing::warn!(%address, "an application is not served: a client has at most {MAX_APPLICATIONS}");
             return;
         }
 

@@ -164,7 +164,7 @@ impl Server {
             }
         };
         tracing::warn!(
-            "another program has replaced the queueing discipline of {interface}, so metalinks are not shaped and new \
+            "another process has replaced the queueing discipline of {interface}, so metalinks are not shaped and new \
              sockets fail: stop it from doing so, and restart the endpoint"
         );
         std::future::pending().await

@@ -123,7 +123,7 @@ fn check_status(request: &HttpRequest, status: u16) -> Result<(), Failure> {
     if request.expect.iter().any(|range| range.contains(&status)) {
         return Ok(());
     }
-    Err(Failure::unhealthy(format!("it answers GET {} with status {status}", request.path)))
+    Err(Failure::unhealthy(format!("it responds to GET {} with status {status}", request.path)))
 }
 
 /// Reads a body until `is_done` holds for the bytes so far. Returns false if the body ends, or exceeds [`MAX_BODY`],
@@ -211,7 +211,7 @@ mod tests {
             assert_eq!(check(healthy, "").await, Ok(()), "{healthy:?}");
             assert!(check(healthy, "OK").await.is_err(), "{healthy:?} has no body");
         }
-        assert_eq!(check("HTTP/1.1 503 Busy\r\n", "").await.unwrap_err(), "it answers GET / with status 503");
+        assert_eq!(check("HTTP/1.1 503 Busy\r\n", "").await.unwrap_err(), "it responds to GET / with status 503");
         for other in ["", "HTTP/1.1 20", "HTTP/1.1 2000", "RTSP/1.0 200 OK\r\n"] {
             assert!(check(other, "").await.is_err(), "{other:?}");
         }

@@ -22,7 +22,7 @@ const EXECUTABLE: u32 = 0o111;
 pub(super) enum ScriptError {
     #[error("the script {name} cannot be read: {error}")]
     Unreadable { name: String, error: io::Error },
-    #[error("{name} is no file; give an executable program")]
+    #[error("{name} is no file; give an executable file")]
     NoFile { name: String },
     #[error("the script {name} is not executable; run chmod +x {name}")]
     NotExecutable { name: String },
@@ -62,7 +62,7 @@ pub(super) async fn run(file: &Path, server: SocketAddrV4, within: Duration) -> 
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(Failure::unhealthy(format!("the script {name} {}", describe_exit(status)))),
         Ok(Err(error)) => Err(Failure::unhealthy(format!("the script {name} cannot be waited for ({error})"))),
-        Err(_) => Err(Failure::unhealthy(format!("the script {name} does not end within {within:?}"))),
+        Err(_) => Err(Failure::unhealthy(format!("the script {name} does not exit within {within:?}"))),
     }
 }
 
@@ -79,5 +79,5 @@ impl Drop for RunningScript {
 }
 
 fn describe_exit(status: ExitStatus) -> String {
-    status.code().map_or_else(|| format!("ends with {status}"), |code| format!("exits with status {code}"))
+    status.code().map_or_else(|| format!("exits with {status}"), |code| format!("exits with status {code}"))
 }

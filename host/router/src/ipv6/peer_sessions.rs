@@ -110,7 +110,10 @@ impl PeerSessions {
     fn fall_back_to_clear(&mut self, peer: Ipv4Addr) {
         let is_unknown = matches!(self.states.all.get(&peer), Some(State::Unknown { .. }));
         if is_unknown && !self.is_required {
-            tracing::warn!(%peer, "packets to a peer are in the clear, because it offers no encryption: upgrade it");
+            tracing::warn!(
+                neighbour = %peer,
+                "packets to a neighbouring router are in the clear, because it offers no encryption: upgrade it"
+            );
             self.states.all.insert(peer, State::Clear);
             self.states.new.push(peer);
         }

@@ -177,7 +177,7 @@ impl Peers {
         }
 
         for peer in all.iter().filter(|peer| !self.peers.contains(peer)) {
-            tracing::info!(peer = %peer.ip(), "a router of the same provider is a peer now");
+            tracing::info!(neighbour = %peer.ip(), "a router of the same provider is a neighbour now");
             new.push(*peer);
         }
         if let Some(encryption) = &*self.encryption {

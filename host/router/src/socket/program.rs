@@ -101,11 +101,11 @@ impl ProgramSocket {
 
         self.has_changed = true;
         if is_missing {
-            let reason = format!("no program listens at {program}, so the router takes no clients: start it");
+            let reason = format!("no application listens at {program}, so the router takes no clients: start it");
             tracing::warn!("{reason}");
             self.outage.send_replace(Some(reason));
         } else {
-            tracing::info!(%program, "the program listens, so the router takes clients");
+            tracing::info!(application = %program, "the application listens, so the router takes clients");
             self.outage.send_replace(None);
         }
     }

@@ -114,7 +114,7 @@ impl Settings {
         if sysctls? | addresses? {
             tracing::info!(
                 device = link.name,
-                "another program has changed the device's settings, which are set again"
+                "another process has changed the device's settings, which are set again"
             );
         }
         Ok(())

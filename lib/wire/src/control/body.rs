@@ -18,7 +18,9 @@ pub enum BodyError {
     #[error("protocol {0} does not exist: give a number from 1 to 65535")]
     Protocol(u32),
     /// Out of range.
-    #[error("provider {0} is not a single provider: give the number that the authority assigned, at least 2")]
+    #[error(
+        "provider {0} is not a single provider: give the number that the network's operator has assigned, at least 2"
+    )]
     Provider(u32),
     /// Out of range.
     #[error("weight {0} is out of range: give a number from 1 to 65535")]
@@ -337,7 +339,7 @@ impl MemberBody {
         let idle_beside = raw.idle_beside;
         let check = raw.check.take();
         if check.as_ref().is_some_and(|question| question.len() > Self::MAX_QUESTION) {
-            return Err(BodyError::Malformed(format!("a question has at most {} bytes", Self::MAX_QUESTION)));
+            return Err(BodyError::Malformed(format!("a request has at most {} bytes", Self::MAX_QUESTION)));
         }
         Ok(Self {
             join: JoinBody::from_message(raw)?,

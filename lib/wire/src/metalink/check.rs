@@ -28,7 +28,7 @@ pub enum ValueError {
     #[error("gateway {0} does not exist: give a number from 1 to 65535")]
     Gateway(u32),
     /// Not a unicast address.
-    #[error("{0:#x} is not a unicast Ethernet address")]
+    #[error("{0:#x} is not a unicast MAC address")]
     Mac(u64),
     /// Out of range.
     #[error("VLAN {0} does not exist: give a number from 1 to {MAX_VID}")]

@@ -215,7 +215,7 @@ impl Host {
         self.scope.check(group)?;
         if !self.identity.sources.contains(source) {
             self.warn(now, || {
-                format!("packets from {source} to {group} are dropped: let the program bind to no address")
+                format!("packets from {source} to {group} are dropped: let the application bind to no address")
             });
             return Err(DropReason::ForgedSource);
         }
@@ -227,7 +227,10 @@ impl Host {
             self.send(Request::Packet, bytes);
         } else {
             self.warn(now, || {
-                format!("packets to {group} have TTL {ttl}, which passes no router: let the program set a TTL of 32, or give --group {group}")
+                format!(
+                    "packets to {group} have TTL {ttl}, which passes no router: let the application set a TTL of 32, \
+                     or give --group {group}"
+                )
             });
             return Err(DropReason::TtlExpired);
         }
@@ -397,7 +400,7 @@ impl Host {
         let (kind, remedy) = if failed > SMALL_MTU {
             (ProblemKind::MtuReduced, "the device's MTU is reduced")
         } else {
-            (ProblemKind::SmallMtuFails, "programs must send shorter ones")
+            (ProblemKind::SmallMtuFails, "applications must send shorter ones")
         };
 
         // This problem replaces any other one, but is not logged again while it is shown.

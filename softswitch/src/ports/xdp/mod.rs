@@ -93,7 +93,7 @@ impl XdpPort {
     /// this interface, so the port keeps to AF_PACKET.
     pub(super) fn open(name: &str, kind: Option<&str>, zero_copy: bool) -> Result<Option<Arc<Self>>, PortError> {
         if let Some(kind) = kind.filter(|kind| !RECEIVING_KINDS.contains(kind)) {
-            let cause = format!("interface {name} is a {kind}, and AF_XDP works only on the cards below it");
+            let cause = format!("interface {name} is a {kind}, and AF_XDP works only on the NICs below it");
             if zero_copy {
                 return Err(PortError::io(format!("{cause} (use packet:{name})"), io::ErrorKind::Unsupported.into()));
             }
@@ -200,7 +200,7 @@ fn explained(name: &str, zero_copy: bool, error: io::Error) -> PortError {
             "raise the limit of locked memory (`ulimit -l`), or run with CAP_IPC_LOCK".into()
         }
         Some(libc::EBUSY | libc::EEXIST) => {
-            format!("end the other XDP program or AF_XDP socket on it (`ip link show {name}`, `ss --xdp`)")
+            format!("remove the other XDP program or close the AF_XDP socket on it (`ip link show {name}`, `ss --xdp`)")
         }
         Some(libc::ERANGE) => {
             format!("lower its MTU and that of its veth peer: at most {MAX_MTU} bytes, and 3500 with some drivers")

@@ -111,7 +111,7 @@ pub enum FormatError {
     },
     /// Written by a newer release.
     #[error(
-        "it has format level {0}, and this program knows {first} to {newest}: upgrade this controller",
+        "it has format level {0}, and this release knows {first} to {newest}: upgrade this controller",
         first = Level::FIRST,
         newest = Level::NEWEST
     )]

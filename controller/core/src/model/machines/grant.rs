@@ -54,9 +54,23 @@ impl Grant {
         matches!(self, Self::Operator { role } if role == ADMIN)
     }
 
-    /// The grants as text, separated by commas.
+    /// The grants as tokens and JSON carry them, separated by commas.
     pub fn list(all: &Grants) -> String {
         all.iter().map(Self::to_string).collect::<Vec<_>>().join(", ")
+    }
+
+    /// The grant as messages show it. They say `gateway` where the API, which all releases share, has `site`.
+    pub fn label(&self) -> String {
+        match self {
+            Self::Site { gateway: NEXT_FREE_GATEWAY } => "gateway".to_owned(),
+            Self::Site { gateway } => format!("gateway {gateway}"),
+            _ => self.to_string(),
+        }
+    }
+
+    /// The grants as messages show them, separated by commas.
+    pub fn labels(all: &Grants) -> String {
+        all.iter().map(Self::label).collect::<Vec<_>>().join(", ")
     }
 }
 

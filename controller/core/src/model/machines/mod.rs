@@ -123,7 +123,7 @@ pub enum MachineRefusal {
     BadGrants,
     #[error("there are {MAX_MACHINES} machines already; `dmux machine remove` makes room")]
     TooManyMachines,
-    #[error("{MAX_ISSUERS} sites have an agent already; `dmux machine remove` makes room")]
+    #[error("{MAX_ISSUERS} gateways have an agent already; `dmux machine remove` makes room")]
     TooManySites,
     #[error("there are {MAX_INVITATIONS} invitations already; `dmux invite withdraw` makes room")]
     TooManyInvitations,

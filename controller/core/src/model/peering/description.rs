@@ -92,7 +92,7 @@ impl Description {
         if !(1..=MAX_AUTHORITIES).contains(&self.controller_authorities.len())
             || self.router_authorities.len() > MAX_AUTHORITIES
         {
-            return invalid("number of authorities");
+            return invalid("number of CAs");
         }
         if self.router_authorities.values().any(|der| der.len() > MAX_CERTIFICATE) {
             return invalid("size of a certificate");

@@ -43,7 +43,7 @@ impl Model {
         }
         let destination = destination_of(guest);
         if !self.hosts(peer, destination) || peer.trusted_certificate(destination, authority).is_none() {
-            return Err(Refusal::BadRegistration(format!("its authority of peer {} is not trusted for it", peer.name)));
+            return Err(Refusal::BadRegistration(format!("its CA of peer {} is not trusted for it", peer.name)));
         }
         Ok(())
     }

@@ -78,7 +78,7 @@ impl Model {
 
         match [peer].into_iter().chain(self.peers()).find_map(|any| any.trusted_certificate(destination, authority)) {
             Some(certificate) => Ok(certificate),
-            None => refuse(Reason::Untrusted, &format!("authority {authority} is not trusted for it")),
+            None => refuse(Reason::Untrusted, &format!("CA {authority} is not trusted for it")),
         }
     }
 

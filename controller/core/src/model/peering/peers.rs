@@ -98,7 +98,7 @@ impl Model {
             && given != Some(name)
         {
             return Err(Reason::Conflict.because(format!(
-                "the cluster claims to be peer {name}, and has another authority; if that is right, add `--name {name}`"
+                "the cluster claims to be peer {name}, and has another CA; if that is right, add `--name {name}`"
             )));
         }
 

@@ -103,7 +103,7 @@ impl FromStr for Import {
         let Some((destination, authority)) = text.split_once('@') else {
             return Ok(Self { destination: parse_destination(text)?, authority: None });
         };
-        let unreadable = |_| "write the 64 digits of an authority after the @; `dmux get peers -o wide` lists them";
+        let unreadable = |_| "write the 64 digits of a CA after the @; `dmux get peers -o wide` lists them";
         Ok(Self {
             destination: parse_destination(destination)?,
             authority: Some(authority.parse().map_err(unreadable)?),

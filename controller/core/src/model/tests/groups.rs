@@ -19,7 +19,7 @@ fn a_group_is_an_address_in_the_dmux_prefix() {
     assert_eq!(names, ["www", "web, too"]);
 
     for (address, name, why) in [
-        ("203.0.113.9:80/tcp", "web", "not in the dmux-prefix"),
+        ("203.0.113.9:80/tcp", "web", "not in the anycast prefix"),
         ("198.51.100.20:0/tcp", "web", "port 0"),
         ("198.51.100.20:51700/udp", "web", "port 51700"),
         ("198.51.100.20:80/tcp", "", "0 bytes"),
@@ -118,7 +118,7 @@ fn some_gateways_can_announce_an_additional_prefix() {
     assert_eq!(who(&log, part), [false, true]);
     for (bad, why) in [
         (wanted("198.51.100.0/25", "198.51.100.9"), "which every gateway serves"),
-        (wanted("198.51.0.0/16", "198.51.0.9"), "holds the dmux-prefix"),
+        (wanted("198.51.0.0/16", "198.51.0.9"), "holds the anycast prefix"),
         (wanted("203.0.113.0/24", "198.51.100.9"), "outside"),
         (wanted("192.0.2.0/24", "192.0.2.200"), "the unicast address of gateway"),
         (wanted("8.0.0.0/6", "8.0.0.1"), "wider than a /8"),

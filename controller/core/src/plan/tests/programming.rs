@@ -119,7 +119,7 @@ fn claims_outside_the_site_configuration_are_rolled_back() {
     let nowhere = bench.log.claimed(wanted.clone());
     bench.wait(nowhere, "claimed");
     bench.run();
-    let why = "the gateway's site configuration has no access link \"attic\"";
+    let why = "the gateway's configuration has no access link \"attic\"";
     let command = |at| Command::GiveMetalinkBack {
         at,
         metalink: nowhere,

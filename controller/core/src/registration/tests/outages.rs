@@ -239,5 +239,5 @@ fn a_router_of_a_removed_ca_is_refused_after_a_long_outage_of_the_switch() {
     site.registrar.set_authorities(Authorities::from_der(&[Ca::authority(11).der]).unwrap());
 
     let replies = site.send(&router.keepalive());
-    assert_eq!(refusal(&replies[0]), (RefusalCode::NotRegistered, "its authority is removed"));
+    assert_eq!(refusal(&replies[0]), (RefusalCode::NotRegistered, "its CA is removed"));
 }

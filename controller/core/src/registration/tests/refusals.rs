@@ -51,13 +51,13 @@ fn a_missing_a_long_and_an_unreadable_chain() {
 #[test]
 fn a_chain_of_an_unknown_authority_is_refused() {
     let outcome = refused(|router, _| router.chain = Router::new(&Ca::authority(11)).chain);
-    expect(outcome, RefusalCode::UnknownAuthority, "authority of this network");
+    expect(outcome, RefusalCode::UnknownAuthority, "CA of this network");
 }
 
 #[test]
 fn a_chain_without_the_provider_in_between() {
     let outcome = refused(|router, _| router.chain.truncate(1));
-    expect(outcome, RefusalCode::UnknownAuthority, "does not end at an authority");
+    expect(outcome, RefusalCode::UnknownAuthority, "does not end at a CA");
 }
 
 #[test]

@@ -96,7 +96,7 @@ fn a_fault_names_its_line() {
         ("copies = 2", 2, "need udp"),
         ("[[groups]\n", 4, ""),
         (web, 5, "a.toml, line 2 has this object already"),
-        ("[[groups]]\naddress = '10.0.0.1:80/tcp'\nname = 'x'", 5, "not in the dmux-prefix"),
+        ("[[groups]]\naddress = '10.0.0.1:80/tcp'\nname = 'x'", 5, "not in the anycast prefix"),
         ("[[groups]]\naddress = '198.51.100.21:80/tcp'\nname = \"\\u001b\"", 5, "control characters"),
         ("[[members]]\ngroup = 'www'\nserver = '203.0.113.7:80'", 5, "no group \"www\""),
         ("[[members]]\ngroup = 'web'\nserver = '127.0.0.1:80'", 5, "not the address of a server"),

@@ -71,7 +71,7 @@ fn rejected_routers(explained: explain::Explanation) -> Vec<v1::Rejected> {
         rejected.push(v1::Rejected {
             router: Some(v1::Considered { address: key.router.to_string(), ..Default::default() }),
             reason: explain::Reason::Dampened.code().into(),
-            detail: "it is suppressed because it flapped, and may not register yet".into(),
+            detail: "it is dampened because it flapped, and may not register yet".into(),
         });
     }
 

@@ -25,7 +25,7 @@ pub(crate) fn question(model: &Model, own: Ipv4Addr, request: &ExplainRequest) -
     let (client, way) = client_and_ingress(model, own, &request.client)?;
     let dmux_prefix = model.config().dmux_prefix;
     if dmux_prefix.contains(client) {
-        let why = format!("client {client} lies in the dmux-prefix {dmux_prefix}: no client has such an address");
+        let why = format!("client {client} lies in the anycast prefix {dmux_prefix}: no client has such an address");
         return Err(Status::invalid_argument(why));
     }
 

@@ -26,7 +26,7 @@ pub(super) fn judge(lan: &AccessLan, faults: &[(Endpoint, EndpointFault)]) -> Ve
     );
     let (what, remedy) = match fault {
         EndpointFault::Silent => (
-            "holds a lease, but has fallen silent",
+            "holds a lease, but is unresponsive",
             format!("if its host runs and is plugged in, {switches}; if it is gone, wait, or `dmux metalink remove`"),
         ),
         EndpointFault::Repeats => (

@@ -65,7 +65,7 @@ impl Facts<'_> {
             Promise::Tunnel(tunnel) => self.tunnel(tunnel),
             Promise::Protocol(offer) => self.protocol(offer),
             Promise::Group(offer) => self.group(offer),
-            Promise::Servers => Verdict::Unchecked("the servers' programs, beyond their members' --check"),
+            Promise::Servers => Verdict::Unchecked("the servers' applications, beyond their members' --check"),
             Promise::Lan(lan) => self.lan(lan),
             Promise::Endpoints(lan) => endpoints::judge(lan, &self.evidence.endpoint_faults),
             Promise::PublicPort(offer) => public_ports::judge(offer, self.port_tests),
@@ -303,7 +303,8 @@ fn entrance(Route { from, to }: Route, passage: Passage) -> Verdict {
             };
             let cause = format!("its machine ({from}) gets no answer as a client of {to}");
             let remedy = format!(
-                "let the site's router {step} both ways; if it admits only other clients, set `check_entrance = false` in the table [site]"
+                "let the upstream router {step} both ways; if it admits only other clients, set `check_entrance = \
+                 false` in the table [site]"
             );
             // Only a warning, because a firewall may admit the real clients.
             failing(Severity::Warning, kind, cause, remedy)

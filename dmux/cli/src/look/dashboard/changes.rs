@@ -153,7 +153,7 @@ async fn run(arguments: Vec<String>) -> anyhow::Result<Printed> {
     command.arg0("dmux").args(arguments).env_remove("DMUX_API").env_remove("DMUX_CONTEXT").env("NO_COLOR", "1");
     let output = tokio::time::timeout(TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output())
         .await
-        .context("the command did not end; the list of changes shows whether it took effect")?
+        .context("the command did not finish; the list of changes shows whether it took effect")?
         .context("the command cannot be started")?;
     if !output.status.success() {
         // The first paragraph, because clap adds the usage.

@@ -133,7 +133,7 @@ fn points(status: StatusCode, body: &[u8]) -> anyhow::Result<Points> {
     let matrix = match serde_json::from_slice(body) {
         Ok(Answer::Success { data }) => data,
         Ok(Answer::Error { error }) => bail!(error),
-        Err(_) => bail!("the answer ({status}) is no result of a query; check the URL of --prometheus"),
+        Err(_) => bail!("the response ({status}) is not the result of a query; check the URL of --prometheus"),
     };
     let series = |Series { metric, values }| {
         let value =

@@ -8,7 +8,7 @@ const INTRODUCTION: &str = "\
 /// The start of a line, and the comment above it.
 const COMMENTS: [(&str, &str); 20] = [
     ("admin_group =", "Besides root, the members of this group may make changes from this machine."),
-    ("authority =", "The CA that certifies router providers, the same at all sites."),
+    ("authority =", "The CA that certifies router providers, the same at all gateways."),
     ("data =", "The Raft log and state of this node. Never copy it to another machine."),
     ("node =", "The id of this controller in the cluster. A lost node returns under a new one."),
     ("[api]", "The API of `dmux status` and `dmux get`, without TLS, so on loopback only."),
@@ -17,12 +17,12 @@ const COMMENTS: [(&str, &str); 20] = [
     ("[cluster.tls]", "The certificate with which controllers authenticate each other."),
     (
         "[dmux]",
-        "The anycast prefix of a new cluster, and the address at which routers register. The same at all sites.",
+        "The anycast prefix of a new cluster, and the address at which routers register. The same at all gateways.",
     ),
     ("[dmux.services]", "The addresses to which clients tunnel their packets."),
     ("[gateway]", "This gateway. Its address belongs to the switch: no kernel may have it."),
     ("[api.remote]", "The API for operators on other machines, with mutual TLS."),
-    ("[issuer]", "This site issues the certificates of machines that join (docs/guide/start.md)."),
+    ("[issuer]", "This gateway issues the certificates of machines that join (docs/guide/start.md)."),
     ("[site.ipv6.next_hops.", "The way to IPv6 clients (docs/guide/ipv6.md)."),
     ("[site.next_hops.agent]", "The agent of this machine, which has the tunnels to other machines."),
     (

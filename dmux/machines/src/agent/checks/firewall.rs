@@ -44,8 +44,8 @@ pub(super) fn check(faults: &[FirewallFault]) -> Vec<Check> {
             }
             FirewallFault::Locked { table, device } => checks.push(Check::new(
                 State::Warning,
-                format!("another program owns the firewall's table {table}, so dmux cannot add its rules"),
-                format!("let that program accept and forward the packets of the interface {device}"),
+                format!("another process owns the firewall's table {table}, so dmux cannot add its rules"),
+                format!("let that process accept and forward the packets of the interface {device}"),
             )),
             FirewallFault::Failed(error) => checks.push(Check::new(
                 State::Warning,
@@ -57,7 +57,7 @@ pub(super) fn check(faults: &[FirewallFault]) -> Vec<Check> {
 
     if !firewalld_options.is_empty() {
         checks.push(Check::failing(
-            "firewalld blocks dmux's devices, and lets no other program change its rules",
+            "firewalld blocks dmux's devices, and lets no other process change its rules",
             format!(
                 "run `firewall-cmd --permanent --zone=trusted {} && firewall-cmd --reload`",
                 firewalld_options.join(" ")

@@ -290,8 +290,8 @@ async fn visit(member: &Member, entrance: &Entrance, statuses: &[MembershipStatu
     match ask(entrance, DMUX_PORT, group, ANSWER_WITHIN).await {
         Some(PortState::Taken) => {
             return Err(failing(
-                format!("another program of {name} has that port, or dmux keeps it for ssh or for itself"),
-                format!("choose another port, or stop that program and restart dmux-agent on {name}"),
+                format!("another process on {name} has that port, or dmux keeps it for ssh or for itself"),
+                format!("choose another port, or stop that process and restart dmux-agent on {name}"),
             ));
         }
         Some(PortState::Unknown) => {

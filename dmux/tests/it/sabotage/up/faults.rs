@@ -168,7 +168,7 @@ impl Breakage<Network> for Fault {
             // A laptop without a link looks like one that is switched off.
             Self::LinkDown(Link::Beyond("laptop")) => Some("between clients and gateways"),
             // No datagram gets an answer from every UDP server, and the kernel takes them for one that hangs.
-            Self::Frozen(Target { program: Program::UdpServer, .. }) => Some("the servers' programs"),
+            Self::Frozen(Target { program: Program::UdpServer, .. }) => Some("the servers' applications"),
             // A network without IPv6 may be its operator's choice, and its laptops ask for IPv6 all the same.
             Self::Options { what, .. } if what == "lacks --ipv6" => Some("clients ask for protocol 41"),
             _ => None,

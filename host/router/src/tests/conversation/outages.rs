@@ -2,7 +2,7 @@
 
 use super::*;
 
-const REASON: &str = "no program listens";
+const REASON: &str = "no application listens";
 
 impl Fixture {
     fn set_outage(&mut self, reason: Option<&str>) -> Vec<(u64, Kind)> {
