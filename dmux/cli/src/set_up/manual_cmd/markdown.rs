@@ -14,12 +14,13 @@ This page has the `--help` of every command. [The command line](cli.md) has the 
 | --- | --- |
 ";
 
-const SHARED_HEADING: &str = "\n## Selecting a controller\n\nMost commands take these options:\n\n";
-const SHARED_ITEM: &str = "- `--api`, `--context`: [select a controller](#selecting-a-controller)\n";
+const COMMON_HEADING: &str = "\n## Common options\n\nEach command lists those of these options that it takes:\n\n";
+/// The ids of the options that the page describes only once.
+const COMMON_OPTIONS: [&str; 3] = ["api", "context", "dry_run"];
+const INHERITED_HEADING: &str = "\nOptions that all its subcommands take, too:\n";
 
-/// Whether an option is one of those that the page describes only once.
-fn is_shared(argument: &Arg) -> bool {
-    argument.is_global_set() && ["api", "context"].contains(&argument.get_id().as_str())
+fn is_common(argument: &Arg) -> bool {
+    argument.is_global_set() && COMMON_OPTIONS.contains(&argument.get_id().as_str())
 }
 
 /// The page: a table of the commands, and a section for each command and subcommand.
@@ -35,13 +36,14 @@ pub(super) fn page(mut program: Command) -> String {
         page += &format!("| [{name}](#dmux-{name}) | {} |\n", prose(command.get_about()));
     }
 
-    page += SHARED_HEADING;
-    if let Some(command) = commands.iter().find(|command| command.get_arguments().any(is_shared)) {
-        page.extend(command.get_arguments().filter(|argument| is_shared(argument)).map(list_item));
+    page += COMMON_HEADING;
+    for id in COMMON_OPTIONS {
+        let mut arguments = commands.iter().flat_map(|command| visible_arguments(command));
+        page.extend(arguments.find(|argument| is_common(argument) && argument.get_id() == id).map(list_item));
     }
 
     for command in commands {
-        page += &section(command, "##");
+        page += &section(command, "##", &[]);
     }
     page
 }
@@ -50,8 +52,23 @@ fn visible_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
     command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set())
 }
 
-/// The section of a command, followed by the sections of its subcommands.
-fn section(command: &Command, heading: &str) -> String {
+fn visible_arguments(command: &Command) -> impl Iterator<Item = &Arg> {
+    command.get_arguments().filter(|argument| !argument.is_hide_set() && argument.get_id() != "help")
+}
+
+fn shows(command: &Command, argument: &Arg) -> bool {
+    visible_arguments(command).any(|own| own.get_id() == argument.get_id())
+}
+
+/// Whether a command has subcommands, and all of them take this option of the command.
+fn passes_on(command: &Command, argument: &Arg) -> bool {
+    let mut subcommands = visible_subcommands(command).peekable();
+    argument.is_global_set() && subcommands.peek().is_some() && subcommands.all(|child| shows(child, argument))
+}
+
+/// The section of a command, followed by the sections of its subcommands. It omits the options in `inherited`, which
+/// the section of its parent lists.
+fn section(command: &Command, heading: &str, inherited: &[&Arg]) -> String {
     let name = command.get_bin_name().unwrap_or_default();
     let about = prose(command.get_long_about().or(command.get_about()));
     let mut text = format!("\n{heading} {name}\n\n{about}\n");
@@ -59,23 +76,52 @@ fn section(command: &Command, heading: &str) -> String {
         text += &format!("\nAlias: `{alias}`\n");
     }
 
-    text += &format!("\n```text\n{}\n", command.clone().render_usage());
-    if let Some(examples) = command.get_after_help() {
-        text += &format!("\n{examples}\n");
-    }
-    text += "```\n";
+    text += &format!("\n```text\n{}\n{}```\n", command.clone().render_usage(), own_examples(command));
 
-    let arguments = command.get_arguments().filter(|argument| !argument.is_hide_set() && argument.get_id() != "help");
-    let mut list: String = arguments.filter(|argument| !is_shared(argument)).map(list_item).collect();
-    if command.get_arguments().any(is_shared) {
-        list += SHARED_ITEM;
-    }
-    if !list.is_empty() {
-        text += &format!("\n{list}");
+    let is_inherited = |argument: &&Arg| inherited.iter().any(|listed| listed.get_id() == argument.get_id());
+    let arguments = visible_arguments(command).filter(|argument| !is_inherited(argument));
+    let (passed_on, own): (Vec<_>, Vec<_>) = arguments.partition(|argument| passes_on(command, argument));
+    text += &list(&own);
+    if !passed_on.is_empty() {
+        text += INHERITED_HEADING;
+        text += &list(&passed_on);
     }
 
+    let listed = [inherited, &passed_on].concat();
     for subcommand in visible_subcommands(command) {
-        text += &section(subcommand, "###");
+        text += &section(subcommand, "###", &listed);
+    }
+    text
+}
+
+/// The paragraph with a command's examples, without those that its subcommands have, too. Empty if none is left.
+fn own_examples(command: &Command) -> String {
+    let examples_of = |command: &Command| command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let examples = examples_of(command);
+    let Some((title, lines)) = examples.split_once('\n') else { return String::new() };
+
+    let of_subcommands: Vec<_> = visible_subcommands(command).map(examples_of).collect();
+    let is_repeated = |line: &str| of_subcommands.iter().flat_map(|text| text.lines()).any(|other| other == line);
+    let own: Vec<_> = lines.lines().filter(|line| !is_repeated(line)).collect();
+    if own.is_empty() {
+        return String::new();
+    }
+    format!("\n{title}\n{}\n", own.join("\n"))
+}
+
+/// A list of arguments, in which the common options share the last item. Empty without arguments.
+fn list(arguments: &[&Arg]) -> String {
+    if arguments.is_empty() {
+        return String::new();
+    }
+
+    let (common, others): (Vec<&Arg>, Vec<&Arg>) = arguments.iter().partition(|argument| is_common(argument));
+    let mut text = "\n".to_owned();
+    text.extend(others.into_iter().map(list_item));
+    if !common.is_empty() {
+        let names: Vec<_> =
+            common.iter().filter_map(|option| option.get_long()).map(|name| format!("`--{name}`")).collect();
+        text += &format!("- [{}](#common-options)\n", names.join(", "));
     }
     text
 }
