@@ -1,7 +1,7 @@
 //! One router copies a stream to 100 hosts, beside a loop of `sendmmsg` on the router's machine.
 //!
 //! ```text
-//!   hosts: a sender, 100 receivers ═ gateway ═ router: `dmux frm`, or the loop
+//!   hosts: a sender, 100 receivers ═ gateway ═ router: `dmux multicast-router`, or the loop
 //! ```
 
 use std::io::{self, IoSlice};
@@ -181,7 +181,7 @@ pub fn run(pipeline: &Path, quick: bool) -> Result<()> {
     println!("\n| copier | lost at {} Mbit/s | its CPU time for a copy | highest rate without loss |", RATES[0]);
     println!("| --- | ---: | ---: | ---: |");
     let copiers: [(_, &mut (dyn FnMut() -> io::Result<()> + Send), _); 2] =
-        [("`dmux frm`", &mut through_router, Some(frm.pid())), ("loop of `sendmmsg`", &mut by_loop, None)];
+        [("`dmux multicast-router`", &mut through_router, Some(frm.pid())), ("loop of `sendmmsg`", &mut by_loop, None)];
     for (name, send, pid) in copiers {
         let before = pid.map(cpu_time).transpose()?.unwrap_or_default();
         let (due, received, own_cpu) = trial(&mut receivers, RATES[0], 2 * time, send)?;
