@@ -21,7 +21,7 @@ async function post(name, request, secret) {
   const [status, answer] = await fetch(`api/${name}`, options)
     .then(async (response) => [response.status, await response.json()])
     .catch(() => {
-      throw new Disconnected("`dmux dashboard` does not answer: start it again");
+      throw new Disconnected("`dmux dashboard` does not respond: start it again");
     })
     .finally(() => clearTimeout(timer));
   if (status === 200) return answer;

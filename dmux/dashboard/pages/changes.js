@@ -15,7 +15,7 @@ const yesNo = (flag) => (flag ? "yes" : "no");
 export function gatewayActions(id, isDrained) {
   const parts = () => ({ operands: [`${id}`] });
   const drain = { label: "Drain the gateway", command: "gateway drain", parts };
-  const undrain = { label: "End the draining", command: "gateway undrain", parts };
+  const undrain = { label: "Undrain the gateway", command: "gateway undrain", parts };
   return isDrained === undefined ? [drain, undrain] : [isDrained ? undrain : drain];
 }
 
@@ -26,7 +26,7 @@ export function gatewayActions(id, isDrained) {
 function routerActions({ protocol, address, draining_since_ms, penalty }) {
   const parts = () => ({ operands: [address], options: [option("protocol", `${protocol}`)] });
   const drain = { label: "Drain the router", command: "router drain", parts };
-  const undrain = { label: "End the draining", command: "router undrain", parts };
+  const undrain = { label: "Undrain the router", command: "router undrain", parts };
   const clear = { label: "Clear the penalty", command: "router clear-penalty", parts };
   return [draining_since_ms === null ? drain : undrain, ...(penalty ? [clear] : [])];
 }
@@ -37,13 +37,13 @@ function routerActions({ protocol, address, draining_since_ms, penalty }) {
  */
 function memberActions({ group, member, weight, drained }) {
   const operands = [group, member];
-  const [label, command] = drained ? ["End the draining", "member undrain"] : ["Drain the member", "member drain"];
+  const [label, command] = drained ? ["Undrain the member", "member undrain"] : ["Drain the member", "member drain"];
   return [
     { label, command, parts: () => ({ operands }) },
     {
       label: "Set the weight",
       command: "member weight",
-      fields: [{ label: "Weight (0: the server's own)", name: "weight", value: `${weight}` }],
+      fields: [{ label: "Weight (0: the member's own)", name: "weight", value: `${weight}` }],
       parts: (values) => ({ operands: [...operands, values.weight] }),
     },
   ];
@@ -57,7 +57,7 @@ function groupActions({ address, name, policy }) {
   const fields = [
     { label: "Name", name: "name", value: name },
     { label: "Policy", name: "policy", value: policy?.by ?? "closest", choices: ["closest", "weighted"] },
-    { label: "Margin of weighted, ms", name: "margin-ms", value: `${policy?.margin_ms ?? ""}` },
+    { label: "Margin of the policy weighted, ms", name: "margin-ms", value: `${policy?.margin_ms ?? ""}` },
     { label: "Maximum distance, ms, or any", name: "within-ms", value: `${policy?.within_ms ?? "any"}` },
     { label: "Client affinity", name: "affinity", value: yesNo(policy?.affinity ?? true), choices: ["yes", "no"] },
     { label: "Copies of each packet", name: "copies", value: `${policy?.copies ?? 1}` },
@@ -76,7 +76,7 @@ function metanetActions({ id, name, admit_up_to, allow, deny, multipoint }) {
     { label: "Name", name: "name", value: name },
     { label: "Admit up to this rate (empty: the owner decides)", name: "rate", value: `${admit_up_to ?? ""}` },
     { label: "Admit only these MAC addresses", name: "allow", value: allow.join(" ") },
-    { label: "Never admit these", name: "deny", value: deny.join(" ") },
+    { label: "Never admit these MAC addresses", name: "deny", value: deny.join(" ") },
     { label: "Multipoint", name: "multipoint", value: yesNo(multipoint), choices: ["yes", "no"] },
   ];
   /** @type {Action["parts"]} */

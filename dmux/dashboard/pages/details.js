@@ -12,7 +12,7 @@ const MAX_ROWS = 5;
 const SECTIONS = /** @type {const} */ ([
   ["Machines", "machines", "gateway", ["NAME", "GRANTS", "STATE"]],
   ["Announcement and BGP neighbours", "announcements", "gateway", ["PREFIXES", "STATE", "NEIGHBOUR", "BGP"]],
-  ["Routers", "routers", "gateway", ["NAME", "PROTOCOL", "ROUTER", "STATE"]],
+  ["Protocol routers", "routers", "gateway", ["NAME", "PROTOCOL", "ROUTER", "STATE"]],
   ["Members of anycast groups", "members", "gateway", ["GROUP", "MEMBER", "STATE", "NAME"]],
   ["Access LANs", "access-links", "gateway", ["LINK", "CAPACITY", "FREE", "METALINKS"]],
   ["Round trips", "latencies", "from", ["TO", "RTT", "LOSS", "SOURCE"]],
@@ -53,7 +53,7 @@ export function gatewayDetails(about, close) {
       if (!site) return;
       write(title, `${site.name}: ${site.condition}`);
       const isInner = site.public_addresses.length > 0;
-      const addresses = isInner ? `${site.public_addresses.join(", ")} (inside: ${site.address})` : site.address;
+      const addresses = isInner ? `${site.public_addresses.join(", ")} (inner address: ${site.address})` : site.address;
       const own = `gateway ${site.id} · ${addresses} · controller: ${site.role || "unknown"}`;
       write(facts, site.peer ? `gateway of peer ${site.peer} · ${site.address}` : own);
       notices(faults, site.faults);

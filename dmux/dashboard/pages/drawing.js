@@ -1,8 +1,9 @@
 // The picture of the map: marks and links, moved and zoomed by pointer and keyboard.
 
-import { counted, fill, html, milliseconds, set, svg, sync, write } from "./dom.js";
-import { bounds, layout } from "./layout.js";
-import { machineLayer, machineSummary, total } from "./machines.js";
+import { fill, html, set, svg, sync, write } from "./dom.js";
+import { captionOf, extentOf, LINE, NAME_BASELINE, placeLabels } from "./labels.js";
+import { bounds, layout, spread } from "./layout.js";
+import { machineLayer, total } from "./machines.js";
 
 /** Outline of each condition's mark around the current point, so that colour is not the only sign. */
 export const SHAPES = {
@@ -12,17 +13,23 @@ export const SHAPES = {
   drained: "m-9-9h18v18h-18z",
   unknown: "m0-12 12 12-12 12-12-12z",
 };
+/** Maximum number of gateways on a small map, which has room for all captions without zooming. */
+const MAX_SMALL = 12;
+/** Free room at the edges of a small map, px. */
+const EDGE = 8;
+/** Maximum zoom of a small map. */
+const MAX_SMALL_ZOOM = 4;
+/** Fonts of the texts, as in style.css. */
+const FONTS = { plain: "12px system-ui, sans-serif", bold: "bold 13px system-ui, sans-serif" };
 /** Widths of a grid cell from which marks have full size and names, and from which they have summaries, px. */
 const NAMES_FROM = 56;
 const SUMMARIES_FROM = 80;
 /** Maximum width of a grid cell, px. */
 const MAX_CELL = 320;
-/** Room for labels around the outermost gateways, px. */
+/** Room for labels around the outermost gateways of a large map, px. */
 const MARGIN = { x: 90, top: 30, bottom: 70 };
 /** The same with room for the fans of machines. */
 const MARGIN_WITH_MACHINES = { x: 200, top: 135, bottom: 95 };
-/** Maximum length of a name on the map, in characters. */
-const MAX_NAME = 20;
 /** Movement from which a press is a drag, px. */
 const DRAG_FROM = 4;
 /** @type {Record<string, Point>} */
@@ -33,18 +40,21 @@ const ARROWS = {
   ArrowDown: { x: 0, y: 1 },
 };
 
-/**
- * Lines below a gateway's name.
- * @param {Site} site
- */
-export function summary(site) {
-  const objects = [counted(site.routers, "router")];
-  if (site.groups) objects.push(counted(site.groups, "group"));
-  if (site.access_links) objects.push(counted(site.access_links, "LAN"));
-  const sessions = site.neighbours ? `, BGP ${site.established}/${site.neighbours}` : "";
-  const isAnnouncing = site.announcement && site.announcement !== "not configured";
-  const announcement = isAnnouncing ? site.announcement + sessions : "";
-  return [objects.join(" · "), site.public_addresses[0], announcement, machineSummary(site.machines)].filter(Boolean);
+/** @returns {import("./labels.js").Measure} */
+function textMeasure() {
+  const [plain, bold] = [FONTS.plain, FONTS.bold].map((font) => {
+    const context = /** @type {CanvasRenderingContext2D} */ (html("canvas").getContext("2d"));
+    context.font = font;
+    return context;
+  });
+  return (text, isBold) => (isBold ? bold : plain).measureText(text).width;
+}
+
+const measure = textMeasure();
+
+/** @param {Box} box */
+function rectangle({ left, right, top, bottom }) {
+  return `M${left} ${top}H${right}V${bottom}H${left}z`;
 }
 
 /**
@@ -56,17 +66,24 @@ export function summary(site) {
 export function drawing(select, open) {
   const [measured, estimated] = [svg("path", { class: "link" }), svg("path", { class: "link estimated" })];
   const [roundTrips, small, marks] = [svg("g", { class: "round-trips" }), svg("g"), svg("g")];
+  const backdrop = svg("path", { class: "backdrop" });
   const ring = svg("circle", { class: "ring", r: 17 });
   const machines = machineLayer();
-  const layers = [measured, estimated, machines.element, roundTrips, ring, small, marks];
+  const layers = [measured, estimated, backdrop, machines.element, roundTrips, ring, small, marks];
   const picture = svg("svg", { "aria-hidden": "true" }, ...layers);
   const label = "Map of the gateways. Arrow keys select a gateway; plus and minus zoom.";
-  const element = html("div", { class: "drawing", tabindex: 0, role: "application", "aria-label": label }, picture);
+  // The picture grows if a small map needs more room. The frame keeps the height that the window suggests.
+  const frame = html("div", { class: "frame" });
+  const attributes = { class: "drawing", tabindex: 0, role: "application", "aria-label": label };
+  const element = html("div", attributes, frame, picture);
 
   /** @type {MapData | null} */
   let data = null;
-  /** @type {Map<number, Point>} */
+  /** @type {Map<number, Point>} places in the grid */
+  let cells = new Map();
+  /** @type {Map<number, Point>} the same on a large map; a small map has cells of one pixel */
   let places = new Map();
+  let isSmall = true;
   let layoutKey = "";
   let drawnContent = "";
   let selected = 0;
@@ -81,8 +98,34 @@ export function drawing(select, open) {
   let camera = { x: 0, y: 0, zoom: 1 };
   let whole = { x: 0, y: 0, width: 0, height: 0 };
 
+  /** Fits the places to the data and to the size of the frame. */
+  function arrange() {
+    if (!data?.sites.length || !frame.clientWidth) return;
+    const { sites, outline } = data;
+    isSmall = sites.length <= MAX_SMALL;
+    size = { x: frame.clientWidth, y: frame.clientHeight };
+
+    if (isSmall) {
+      const width = size.x - 2 * EDGE;
+      const extents = new Map(sites.map((site) => [site.id, extentOf(captionOf(site, !outline, width, measure))]));
+      const arranged = spread(cells, extents, width, size.y - 2 * EDGE);
+      places = arranged.places;
+      whole = { x: width / 2, y: arranged.height / 2, width, height: arranged.height };
+      size.y = arranged.height + 2 * EDGE;
+    } else {
+      places = cells;
+      const { left, top, width, height } = bounds([...places.values()]);
+      whole = { x: left + width / 2, y: top + height / 2, width, height };
+    }
+    element.style.height = `${size.y}px`;
+
+    if (camera.zoom === 1) fit();
+    else draw();
+  }
+
   /** Size of a cell, px. */
   function cell() {
+    if (isSmall) return { x: camera.zoom, y: camera.zoom };
     const x = Math.max(1, size.x - 2 * Math.min(margin.x, size.x / 4.5)) / (whole.width || 1);
     const y = Math.max(1, size.y - margin.top - margin.bottom) / (whole.height || 1);
     return { x: Math.min(MAX_CELL, x * camera.zoom), y: Math.min(MAX_CELL / 2, y * camera.zoom) };
@@ -91,7 +134,7 @@ export function drawing(select, open) {
   /** @returns {Map<number, Point>} places in the picture, px */
   function project() {
     const { x, y } = cell();
-    const middle = { x: size.x / 2, y: (size.y + margin.top - margin.bottom) / 2 };
+    const middle = { x: size.x / 2, y: (isSmall ? size.y : size.y + margin.top - margin.bottom) / 2 };
     const pixels = (/** @type {Point} */ p) => ({
       x: Math.round(middle.x + (p.x - camera.x) * x),
       y: Math.round(middle.y + (p.y - camera.y) * y),
@@ -107,8 +150,8 @@ export function drawing(select, open) {
     const [at, { x: width }] = [project(), cell()];
     const place = (/** @type {number} */ id) => at.get(id) ?? { x: 0, y: 0 };
     const sites = data.sites.filter((site) => isVisible(at.get(site.id)));
-    const isFew = data.sites.length <= 6;
-    const [hasNames, hasSummaries] = [isFew || width >= NAMES_FROM, isFew || width >= SUMMARIES_FROM];
+    const hasNames = isSmall || width >= NAMES_FROM;
+    const hasSummaries = isSmall || width >= SUMMARIES_FROM;
     const links = data.links.filter(({ from, to }) => at.has(from) && at.has(to));
     const shown = links.filter(({ from, to }) => isVisible(at.get(from)) || isVisible(at.get(to)));
     const line = (/** @type {Link} */ { from, to }) =>
@@ -118,38 +161,42 @@ export function drawing(select, open) {
     const lines = (/** @type {boolean} */ kind) => shown.filter((link) => isDashed(link) === kind).map(line);
     set(measured, { d: lines(false).join("") });
     set(estimated, { d: lines(true).join("") });
+
+    const isDetailed = hasSummaries && !data.outline;
+    const captioned = (hasNames ? sites : []).map((site) => ({
+      site,
+      at: place(site.id),
+      caption: captionOf(site, isDetailed, size.x - 2 * EDGE, measure),
+    }));
+    const timed = (hasSummaries ? shown : []).map(({ from, to, rtt_us }) => ({
+      from: place(from),
+      to: place(to),
+      rtt_us,
+    }));
+    const labels = placeLabels(captioned, timed, measure);
+    set(backdrop, { d: labels.backdrops.map(rectangle).join("") });
     sync(
       roundTrips,
-      hasSummaries ? shown : [],
+      labels.roundTrips,
       () => svg("text"),
-      (text, { from, to, rtt_us }) => {
-        set(text, { x: (place(from).x + place(to).x) / 2, y: (place(from).y + place(to).y) / 2 + 4 });
-        write(text, milliseconds(rtt_us));
-      },
+      (label, { x, y, text }) => write(set(label, { x, y }), text),
     );
-    machines.draw(hasNames ? sites : [], at, size.x, matches);
-    drawMarks(hasNames ? sites : [], place, hasSummaries && !data.outline);
+    machines.draw(labels.gateways, matches);
+    drawMarks(labels.gateways);
     drawSmallMarks(hasNames ? [] : sites, place, Math.max(0.25, Math.min(1, width / 36)));
     set(ring, { cx: place(selected).x, cy: place(selected).y, visibility: !at.has(selected) && "hidden" });
   }
 
-  /**
-   * @param {Site[]} sites
-   * @param {(id: number) => Point} place
-   * @param {boolean} hasSummaries
-   */
-  function drawMarks(sites, place, hasSummaries) {
-    const create = () => svg("g", {}, svg("path"), ...[33, 48, 62, 76, 90].map((y) => svg("text", { y })));
-    sync(marks, sites, create, (mark, site) => {
-      const { x, y } = place(site.id);
+  /** @param {LabelledGateway[]} gateways */
+  function drawMarks(gateways) {
+    const create = () => svg("g", {}, svg("path"), svg("g"));
+    const createLine = (/** @type {number} */ n) => svg("text", { y: NAME_BASELINE + n * LINE.height });
+    sync(marks, gateways, create, (mark, { site, at, lines }) => {
       const kind = `gateway ${site.condition}${isFound(site) ? "" : " faint"}`;
-      set(mark, { class: kind, transform: `translate(${x} ${y})`, "data-id": site.id });
-      const [shape, ...lines] = mark.children;
+      set(mark, { class: kind, transform: `translate(${at.x} ${at.y})`, "data-id": site.id });
+      const [shape, texts] = mark.children;
       set(shape, { d: SHAPES[site.condition] });
-      const letters = [...site.name];
-      const name = letters.length > MAX_NAME ? `${letters.slice(0, MAX_NAME - 1).join("")}…` : site.name;
-      const texts = [name, ...(hasSummaries ? summary(site) : [])];
-      for (const [n, line] of lines.entries()) write(line, texts[n] ?? "");
+      sync(texts, lines, createLine, write);
     });
   }
 
@@ -181,7 +228,8 @@ export function drawing(select, open) {
    */
   function zoom(factor, around = { x: 0, y: 0 }) {
     const before = cell();
-    if (factor > 1 && before.x >= MAX_CELL && before.y >= MAX_CELL / 2) return;
+    const isLargest = isSmall ? camera.zoom >= MAX_SMALL_ZOOM : before.x >= MAX_CELL && before.y >= MAX_CELL / 2;
+    if (factor > 1 && isLargest) return;
     camera.zoom = Math.max(1, camera.zoom * factor);
     const after = cell();
     camera.x += around.x / before.x - around.x / after.x;
@@ -262,11 +310,8 @@ export function drawing(select, open) {
     const { x, y } = pointOf(event);
     zoom(2 ** (-Math.max(-100, Math.min(100, event.deltaY)) / 200), { x: x - size.x / 2, y: y - size.y / 2 });
   });
-  const resized = new ResizeObserver(([{ contentRect }]) => {
-    size = { x: contentRect.width, y: contentRect.height };
-    draw();
-  });
-  resized.observe(element);
+  const resized = new ResizeObserver(arrange);
+  resized.observe(frame);
 
   return {
     element,
@@ -286,12 +331,13 @@ export function drawing(select, open) {
       const known = [next.links.length, Object.keys(next.positions).length].map((n) => Math.ceil(Math.log2(n + 1)));
       const key = `${ids} ${known}`;
       if (key !== layoutKey && ids.length) {
-        [layoutKey, places] = [key, layout(ids, next.links, next.positions)];
-        const { left, top, width, height } = bounds([...places.values()]);
-        whole = { x: left + width / 2, y: top + height / 2, width, height };
-        if (camera.zoom === 1) return fit();
+        layoutKey = key;
+        cells = layout(ids, next.links, next.positions);
+        // The camera's place has another unit on the other kind of map.
+        const staysSameKind = ids.length <= MAX_SMALL ? isSmall : !isSmall;
+        if (!staysSameKind) camera.zoom = 1;
       }
-      draw();
+      arrange();
     },
     /**
      * Marks a gateway, and moves it into the picture.

@@ -8,6 +8,12 @@ const MAX_PIVOTS = 24;
 const DENSITY = 0.3;
 /** Minimum number of cells of the grid. */
 const MIN_CELLS = 20;
+/** Added to each round trip, so that the jitter between gateways in one data centre does not shape the map, µs. */
+const BASE_RTT_US = 1000;
+/** Width below which a small map is drawn upright, px. */
+const UPRIGHT_BELOW = 560;
+/** Free room between the captions of two gateways, in which the round trip of their link fits, px. */
+const GAP = { x: 16, y: 36 };
 
 /** @typedef {[from: number, to: number, length: number]} Edge positions in the list of gateways, and a distance */
 
@@ -137,7 +143,7 @@ export function layout(ids, links, positions) {
   for (const { from, to, rtt_us } of links) {
     const [a, b] = [index.get(from), index.get(to)];
     // The root, because round trips that add up would put gateways on a line, where their links hide each other.
-    if (a !== undefined && b !== undefined) edges.push([a, b, Math.sqrt(Math.max(1, rtt_us))]);
+    if (a !== undefined && b !== undefined) edges.push([a, b, Math.sqrt(BASE_RTT_US + rtt_us)]);
   }
   const hasCoordinates = ids.length > MAX_PIVOTS && 2 * Object.keys(positions).length > ids.length;
   // A gateway without coordinates is placed beside a neighbour.
@@ -149,4 +155,51 @@ export function layout(ids, links, positions) {
     ? ids.map((id) => positions[id] ?? neighbour(id)).map(([x, y]) => ({ x, y }))
     : fromLinks(ids.length, edges);
   return new Map(onGrid(level(points)).map((point, n) => [ids[n], point]));
+}
+
+/**
+ * @param {Box} a
+ * @param {Box} b
+ */
+export function overlap(a, b) {
+  return a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom;
+}
+
+/**
+ * Places of a small map in pixels, at which no two gateways' captions overlap. The map gets as high as that requires.
+ * @param {Map<number, Point>} cells places from `layout`
+ * @param {Map<number, Box>} extents of the captions, each around its gateway and no wider than the map
+ * @param {number} width px
+ * @param {number} preferredHeight px
+ * @returns {{places: Map<number, Point>, height: number}}
+ */
+export function spread(cells, extents, width, preferredHeight) {
+  const { left, top, width: columns, height: rows } = bounds([...cells.values()]);
+  const wanted = [...extents].map(([id, extent]) => {
+    const cell = cells.get(id) ?? { x: left, y: top };
+    const along = columns ? (cell.x - left) / columns : 0.5;
+    const across = rows ? (cell.y - top) / rows : 0.5;
+    const part = width < UPRIGHT_BELOW ? { x: across, y: along } : { x: along, y: across };
+    const x = part.x * (width - (extent.right - extent.left)) - extent.left;
+    const y = part.y * Math.max(0, preferredHeight - (extent.bottom - extent.top)) - extent.top;
+    return { id, extent, x: Math.round(x), y: Math.round(y), order: part.y };
+  });
+
+  // From top to bottom, each gateway moves down until it is clear of the earlier ones.
+  /** @type {Box[]} */
+  const taken = [];
+  const places = new Map();
+  let height = preferredHeight;
+  for (const { id, extent, x, y } of wanted.sort((a, b) => a.order - b.order)) {
+    const box = { left: x + extent.left, right: x + extent.right, top: y + extent.top, bottom: y + extent.bottom };
+    for (const other of taken.sort((a, b) => a.top - b.top)) {
+      if (!overlap(box, other)) continue;
+      box.bottom += other.bottom - box.top;
+      box.top = other.bottom;
+    }
+    taken.push({ left: box.left - GAP.x, right: box.right + GAP.x, top: box.top - GAP.y, bottom: box.bottom + GAP.y });
+    places.set(id, { x, y: box.top - extent.top });
+    height = Math.max(height, box.bottom);
+  }
+  return { places, height };
 }

@@ -2,25 +2,34 @@
 
 import { call, latestOnly, messageOf } from "./api.js";
 import { fill, grouped, html, labelled, milliseconds, write } from "./dom.js";
+import { example } from "./example.js";
 import { current, link } from "./route.js";
 import { table } from "./table.js";
 
-/** Label and example of each field. */
+/** Label and placeholder of each field. */
 const FIELDS = {
-  client: ["Client's IP address", "203.0.113.12"],
-  protocol: ["Protocol", "41"],
+  client: ["Client's IP address", ""],
+  protocol: ["Protocol", "name or number"],
   provider: ["Provider", "any"],
-  group: ["Group", "198.51.100.20:80/tcp"],
+  group: ["Group", "name or address"],
   client_port: ["Client's port", "any"],
-  metalink: ["MLI", "1"],
-  gateway: ["Gateway", "the controller's"],
+  metalink: ["Metalink's MLI", ""],
+  gateway: ["Gateway", "the dashboard's"],
 };
-/** Label and fields of each kind of trace. The first field is required, and so is a client. */
+/**
+ * Each kind of trace: its label, its fields, and the object that it needs. The first field is required, and so is a
+ * client.
+ */
 const KINDS = {
-  protocol: { label: "a router of a protocol", fields: ["protocol", "client", "provider", "gateway"] },
-  group: { label: "an anycast group", fields: ["group", "client", "client_port"] },
-  metalink: { label: "a metalink", fields: ["metalink", "gateway"] },
+  protocol: {
+    label: "a protocol router",
+    fields: ["protocol", "client", "provider", "gateway"],
+    needs: "live protocol router",
+  },
+  group: { label: "an anycast group", fields: ["group", "client", "client_port"], needs: "anycast group" },
+  metalink: { label: "a metalink", fields: ["metalink", "gateway"], needs: "metalink" },
 };
+const ALL_KINDS = /** @type {TraceKind[]} */ (Object.keys(KINDS));
 /** Maximum number of rejected routers that are shown at first. */
 const FIRST_REJECTED = 20;
 
@@ -74,6 +83,11 @@ function overview(hops) {
 /** @param {string | false} text */
 const fault = (text) => !!text && html("p", { class: "notice bad" }, text);
 
+/** @param {string} prefix of the filter that denies the client, if one does */
+function denial(prefix) {
+  return fault(prefix && `The filter of ${prefix} drops this client's packets. The trace shows their path without it.`);
+}
+
 /**
  * @param {Explanation} answer
  * @param {GatewayNames} gateways
@@ -113,7 +127,7 @@ function toRouter(answer, notes, gateways) {
   const hops = [
     [source, `protocol ${answer.protocol}, ${provider}`],
     [
-      `gateway ${answer.gateway} (${answer.gateway_name})`,
+      `gateway ${answer.gateway_name || answer.gateway}`,
       `policy ${answer.policy}${bucket === null ? "" : `, bucket ${bucket}`}`,
     ],
   ];
@@ -130,13 +144,14 @@ function toRouter(answer, notes, gateways) {
     "div",
     {},
     path("Stages in the switch", answer.proof, answer),
-    metalink && path("Stages of the router's answer", metalink.back, metalink),
+    metalink && path("Stages of the router's reply", metalink.back, metalink),
   );
   return [
     overview(hops),
+    denial(answer.denied_by),
     fault(answer.differs && `The switch differs from the plan; its state is "${answer.switch_state}".`),
     fault(answer.no_proof && `No entries from the switch: ${answer.no_proof}`),
-    fault(answer.suspect && "The router's gateway does not answer, and no other gateway has a router."),
+    fault(answer.suspect && "The router's gateway does not respond, and no other gateway has a router."),
     ...[...notes, ...backup].map((note) => html("p", { class: "note" }, note)),
     html("div", { class: "explanation" }, paths, rejectedRouters(answer, gateways)),
   ];
@@ -148,7 +163,8 @@ function toRouter(answer, notes, gateways) {
  * @param {ExplainedFlow} answer
  * @param {GatewayNames} gateways
  */
-function toMember(about, name, { gateway, next, flow, flow_unknown, proof, no_proof, differs }, gateways) {
+function toMember(about, name, answer, gateways) {
+  const { gateway, next, flow, flow_unknown, proof, no_proof, differs } = answer;
   /** @param {FlowEnd | null} end */
   const target = (end) =>
     end ? (end.proxy ? `a member at gateway ${gateways[end.proxy]}` : `member ${end.member}`) : "no member";
@@ -161,9 +177,10 @@ function toMember(about, name, { gateway, next, flow, flow_unknown, proof, no_pr
   return [
     overview([
       [`client ${name.client}`, `to ${name.group}`],
-      [`gateway ${gateways[gateway]}`, "the controller's"],
+      [`gateway ${gateways[gateway]}`, "the dashboard's gateway"],
       [no_proof ? "unknown" : target(next), "for new flows"],
     ]),
+    denial(answer.denied_by),
     fault(differs && "The switch differs from the plan."),
     fault(no_proof && `No entries from the switch: ${no_proof}`),
     name.client_port > 0 && !no_proof && html("p", { class: "note" }, `From port ${name.client_port}: ${existing}`),
@@ -177,8 +194,9 @@ function toMember(about, name, { gateway, next, flow, flow_unknown, proof, no_pr
  */
 export function traceView(about) {
   const latest = latestOnly();
+  const latestExample = latestOnly();
   const kinds = Object.entries(KINDS).map(([value, { label }]) => html("option", { value }, label));
-  const kind = html("select", { onchange: showFields }, ...kinds);
+  const kind = html("select", { onchange: changeKind }, ...kinds);
   const fields = Object.entries(FIELDS).map(([name, [text, placeholder]]) => {
     const input = html("input", { name, placeholder, autocomplete: "off", spellcheck: "false" });
     return { name, input, label: labelled(text, input) };
@@ -186,7 +204,7 @@ export function traceView(about) {
   const copy = html("button", { type: "button", hidden: true, onclick: copyLink });
   const form = html(
     "form",
-    { class: "tools", onsubmit: submit },
+    { class: "tools", onsubmit: submit, oninput: dropExample },
     labelled("Packet to", kind),
     ...fields.map(({ label }) => label),
     html("button", { type: "submit", class: "primary" }, "Trace"),
@@ -194,8 +212,10 @@ export function traceView(about) {
   );
   const result = html("div", { class: "trace" });
 
+  const chosenKind = () => /** @type {TraceKind} */ (kind.value);
+
   function showFields() {
-    const used = KINDS[/** @type {keyof typeof KINDS} */ (kind.value)].fields;
+    const used = KINDS[chosenKind()].fields;
     for (const { name, input, label } of fields) {
       label.hidden = !used.includes(name);
       input.required = !label.hidden && [used[0], "client"].includes(name);
@@ -222,29 +242,81 @@ export function traceView(about) {
   }
 
   /** @param {URLSearchParams} parameters */
-  async function show(parameters) {
-    kind.value = ["metalink", "group"].find((name) => parameters.has(name)) ?? "protocol";
+  function fillForm(parameters) {
+    kind.value = ALL_KINDS.findLast((name) => parameters.has(name)) ?? "protocol";
     for (const { name, input } of fields) input.value = parameters.get(name) ?? "";
     showFields();
-    const isComplete = form.checkValidity();
-    copy.hidden = !isComplete;
+  }
+
+  /** Discards an example that is still being read, so that it overwrites neither input nor another view's address. */
+  function dropExample() {
+    latestExample(Promise.resolve());
+  }
+
+  /** @param {unknown} error */
+  function showError(error) {
+    fill(result, html("p", { class: "notice bad", role: "alert" }, messageOf(error)));
+  }
+
+  function changeKind() {
+    showFields();
+    showExample([chosenKind()], {});
+  }
+
+  /**
+   * Completes the form from the network, and traces that packet.
+   * @param {TraceKind[]} kinds
+   * @param {Record<string, string>} given
+   */
+  async function showExample(kinds, given) {
+    // A trace that is still under way belongs to the form's earlier values.
+    latest(Promise.resolve());
+    copy.hidden = true;
+    fill(result);
+
+    const found = await latestExample(example(kinds, given)).catch(showError);
+    if (found === undefined) return;
+    if (found === null) {
+      const missing = new Intl.ListFormat("en", { type: "disjunction" }).format(kinds.map((name) => KINDS[name].needs));
+      fill(result, html("p", { class: "notice" }, `There is nothing to trace yet: this network has no ${missing}.`));
+      return;
+    }
+
+    fillForm(new URLSearchParams(found));
+    history.replaceState(null, "", link("trace", values()));
+    await trace("This is an example. To trace another packet, change the fields and press Trace.");
+  }
+
+  /** @param {string} [introduction] */
+  async function trace(introduction) {
+    copy.hidden = false;
     write(copy, "Copy link");
     try {
-      const answer = await latest(isComplete ? call("trace", values()) : Promise.resolve(null));
-      if (answer === null) fill(result);
+      const answer = await latest(call("trace", values()));
       if (!answer) return;
       const time = html("p", { class: "quiet" }, `Traced at ${new Date().toLocaleString()}.`);
       const parts =
         "flow" in answer
           ? toMember(about, answer.name, answer.flow, answer.gateways)
           : toRouter(answer.explanation, answer.notes, answer.gateways);
-      fill(result, ...parts, time);
+      fill(result, !!introduction && html("p", { class: "quiet" }, introduction), ...parts, time);
     } catch (error) {
-      fill(result, html("p", { class: "notice bad", role: "alert" }, messageOf(error)));
+      showError(error);
     }
+  }
+
+  /** @param {URLSearchParams} parameters */
+  async function show(parameters) {
+    dropExample();
+    fillForm(parameters);
+    if (form.checkValidity()) return trace();
+
+    const given = Object.fromEntries([...parameters].filter(([, value]) => value));
+    await showExample(parameters.has(kind.value) ? [chosenKind()] : ALL_KINDS, given);
   }
 
   // A trace is not refreshed: it is the record of one moment, and each one reads the switch.
   const refresh = async () => {};
-  return { element: html("div", {}, html("h1", {}, "Trace a packet"), form, result), show, refresh };
+  const element = html("div", {}, html("h1", {}, "Trace a packet"), form, result);
+  return { element, show, refresh, close: dropExample };
 }

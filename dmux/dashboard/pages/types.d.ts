@@ -102,6 +102,10 @@ interface Machine {
   address: string;
   grants: string[];
   fingerprint: string;
+  revoked: boolean;
+  /** Empty without a tunnel. */
+  source: string;
+  gateway: number;
 }
 
 interface MachineMark {
@@ -134,6 +138,28 @@ interface MapData {
 interface Point {
   x: number;
   y: number;
+}
+
+interface Box {
+  left: number;
+  right: number;
+  top: number;
+  bottom: number;
+}
+
+/** A place in a gateway's fan of machines. It has no mark if it stands for the machines that are not drawn. */
+interface Spoke extends Point {
+  mark?: MachineMark;
+  label: string;
+}
+
+/** A gateway with the parts of its caption that have room. */
+interface LabelledGateway {
+  site: Site;
+  at: Point;
+  /** Its name, and then its summary. */
+  lines: string[];
+  fan: Spoke[];
 }
 
 interface RowSelection {
@@ -194,7 +220,20 @@ interface Action {
   outcome?(output: string): HTMLElement[];
 }
 
+interface Gateway {
+  id: number;
+  name: string;
+  role: string;
+  reachable: boolean;
+}
+
+interface Metalink {
+  id: { gateway: number; mli: number };
+  programmed: boolean;
+}
+
 interface Router {
+  gateway: number;
   protocol: number;
   address: string;
   draining_since_ms: number | null;
@@ -209,6 +248,8 @@ interface Member {
 }
 
 interface Group {
+  /** The gateways that have serving members. */
+  serving: number[];
   address: string;
   name: string;
   policy: { by: string; margin_ms: number; within_ms: number | null; affinity: boolean; copies: number } | null;
@@ -252,6 +293,8 @@ interface Explanation {
   left_out: number;
   proof: Proof[];
   no_proof: string;
+  /** Prefix of the filter that denies the client. Empty: none. */
+  denied_by: string;
   outcome: string;
   planned_outcome: string;
   differs: boolean;
@@ -273,6 +316,8 @@ interface ExplainedFlow {
   flow_unknown: string;
   proof: Proof[];
   no_proof: string;
+  /** Prefix of the filter that denies the client. Empty: none. */
+  denied_by: string;
   differs: boolean;
 }
 
@@ -281,6 +326,8 @@ interface FlowName {
   client_port: number;
   group: string;
 }
+
+type TraceKind = "protocol" | "group" | "metalink";
 
 /** Names by id. */
 type GatewayNames = Record<number, string>;

@@ -9,6 +9,7 @@ import { access } from "./lab/access.js";
 import { changes } from "./lab/changes.js";
 import { charts } from "./lab/charts.js";
 import { failures } from "./lab/failures.js";
+import { legibility } from "./lab/legibility.js";
 import { usability } from "./lab/usability.js";
 import { views } from "./lab/views.js";
 import { ADDRESS, DMUX, dmux, eventually, launch, start, visit } from "./support.js";
@@ -69,5 +70,5 @@ describe("the lab", () => {
     rmSync(lab.dir, { recursive: true });
   });
 
-  for (const tests of [views, access, usability, charts, changes, failures]) tests(lab);
+  for (const tests of [views, access, usability, legibility, charts, changes, failures]) tests(lab);
 });

@@ -14,6 +14,11 @@ test("distances follow the round trips, and the picture is the same each time", 
   assert.deepEqual(layout([1, 2, 3], links, {}), places);
 });
 
+test("gateways with almost no delay between them are not on a line", () => {
+  const places = layout([1, 2, 3], [link(1, 2, 10), link(2, 3, 20), link(1, 3, 400)], {});
+  assert(distance(places, 1, 3) < 0.8 * (distance(places, 1, 2) + distance(places, 2, 3)));
+});
+
 test("each gateway has a place of its own, whatever is known of it", () => {
   const ids = range(1024);
   const chain = ids.slice(1).map((id) => link(id - 1, id, id % 7 ? 0 : 5_000));

@@ -9,7 +9,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, describe, test } from "node:test";
-import { ADDRESS, DMUX, dmux, eventually, launch, rowsOf, says, start, visit } from "./support.js";
+import { ADDRESS, DMUX, dmux, eventually, launch, overprints, rowsOf, says, start, visit } from "./support.js";
 
 if (!process.env.DMUX_OWN_NETWORK) {
   const words = ["--map-root-user", "--net", process.execPath, ...process.execArgv, import.meta.filename];
@@ -142,6 +142,7 @@ describe("joined machines", () => {
       assert.equal(await mark(page, "berlin").count(), 0);
       const gateway = await page.locator('.gateway[data-id="1"] text').allTextContents();
       assert(gateway.includes(PUBLIC) && gateway.includes("4 machines, 1 silent, 1 revoked"), `${gateway}`);
+      assert.deepEqual(await overprints(page), []);
 
       await page.getByRole("link", { name: "1 revoked" }).click();
       const names = async (within) => (await rowsOf(page.locator(within))).map((row) => row.NAME);
@@ -150,6 +151,19 @@ describe("joined machines", () => {
       await eventually(async () => assert.deepEqual(await names("#view"), ["asleep"]));
       await go("#/map?gateway=1");
       await eventually(async () => assert((await names("aside")).includes("server")));
+    }));
+
+  test("the example of a trace has a joined client, and the page says if there is nothing to trace", () =>
+    visit(browser, address, async (page, go) => {
+      const laptop = (await list("machines")).find(({ name }) => name === "laptop");
+      await go("#/trace");
+      await says(page.locator(".hops li").last(), /^router /);
+      assert.equal(await page.getByLabel("Client's IP address").inputValue(), laptop.address);
+      assert.equal(await page.getByLabel("Gateway").inputValue(), "berlin");
+      assert.deepEqual(await page.locator(".trace .bad").allTextContents(), []);
+
+      await page.getByLabel("Packet to").selectOption("metalink");
+      await says(page.locator(".trace"), /^There is nothing to trace yet: this network has no metalink\.$/);
     }));
 
   test("thousands of machines at a gateway are drawn as a few marks and a number", () =>

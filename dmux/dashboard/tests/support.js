@@ -151,3 +151,31 @@ export function rowsOf(within) {
 export function says(element, pattern) {
   return eventually(async () => assert.match(await element.innerText(), pattern));
 }
+
+/**
+ * The pairs of a map's text and another text or a mark that overlap on the screen.
+ * @param {import("playwright-core").Page} page
+ */
+export function overprints(page) {
+  return page.locator(".drawing").evaluate((drawing) => {
+    // The box of a text is higher than its letters, by an amount that depends on the font.
+    const LEADING = 2;
+    const boxOf = (element) => {
+      const { x, y, width, height } = element.getBBox();
+      const { e: dx, f: dy } = element.getCTM();
+      const name = element.textContent || "a mark";
+      return { name, left: x + dx, right: x + dx + width, top: y + dy + LEADING, bottom: y + dy + height - LEADING };
+    };
+    const texts = [...drawing.querySelectorAll("text:not(:empty)")].map(boxOf);
+    const marks = [...drawing.querySelectorAll(".gateway[data-id] path, .machine path")].map(boxOf);
+
+    const pairs = [];
+    for (const [n, a] of texts.entries()) {
+      for (const b of [...texts.slice(n + 1), ...marks]) {
+        const overlaps = a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom;
+        if (overlaps) pairs.push(`${a.name} | ${b.name}`);
+      }
+    }
+    return pairs;
+  });
+}

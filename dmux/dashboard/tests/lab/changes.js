@@ -43,7 +43,7 @@ export function changes(lab) {
       await choose(page, go, "routers", "name=r2", "Drain the router");
       await apply(page, "Drain", /203.0.113.71:4000.*: drained/);
       await eventually(async () => assert.equal((await rowsOf(page.locator("#view")))[0].STATE, "draining"));
-      await choose(page, go, "routers", "name=r2", "End the draining");
+      await choose(page, go, "routers", "name=r2", "Undrain the router");
       await apply(page, "Drain", /draining undone/);
       assert.equal((await router("r2")).draining_since_ms, null);
 
@@ -61,7 +61,7 @@ export function changes(lab) {
     lab.visit(async (page, go) => {
       await choose(page, go, "members", "gateway=2", "Drain the member");
       await apply(page, "DrainMember", /: drained/);
-      await choose(page, go, "members", "gateway=2", "End the draining");
+      await choose(page, go, "members", "gateway=2", "Undrain the member");
       await apply(page, "DrainMember", /draining undone/);
       await choose(page, go, "members", "gateway=2", "Set the weight");
       await page.getByRole("textbox", { name: "Weight" }).fill("7");
@@ -110,7 +110,7 @@ export function changes(lab) {
       await page.getByRole("button", { name: "Drain the gateway" }).click();
       await apply(page, "DrainGateway", /gateway oslo: drained/);
       assert.notEqual(await shape("drained"), healthy);
-      await page.getByRole("button", { name: "End the draining" }).click();
+      await page.getByRole("button", { name: "Undrain the gateway" }).click();
       await apply(page, "DrainGateway", /draining undone/);
       assert.equal(await shape("healthy"), healthy);
     }));

@@ -47,7 +47,7 @@ export function failures(lab) {
     await visit(lab.browser, address, async (page) => {
       await says(page.locator("#status"), /^live: /);
       assert.equal(await first.stop(), 0);
-      await says(page.getByRole("alert"), /^The data is old: `dmux dashboard` does not answer/);
+      await says(page.getByRole("alert"), /^The data is old: `dmux dashboard` does not respond/);
       const again = await dashboard(port).prints(ADDRESS);
       await says(page.getByRole("alert"), /not signed in/);
       // The new address in another tab signs this one in, too.

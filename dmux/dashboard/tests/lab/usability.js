@@ -62,11 +62,12 @@ export function usability(lab) {
       assert(reached.size > 1);
 
       await press("link", "Trace a packet from here");
-      await tabTo(page, page.getByLabel("Client's IP address"));
-      await keyboard.type("203.0.113.12");
-      await tabTo(page, page.getByLabel("Protocol", { exact: true }));
-      await keyboard.type("41\n");
       await page.locator(".stage").first().waitFor();
+      await tabTo(page, page.getByLabel("Client's IP address"));
+      await keyboard.type("203.0.113.96");
+      await tabTo(page, page.getByLabel("Protocol", { exact: true }));
+      await keyboard.type("ipv6\n");
+      await says(page.locator(".hops"), /client 203.0.113.96/);
 
       await press("link", "Lists");
       await press("link", "routers");

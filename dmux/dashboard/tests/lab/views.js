@@ -86,7 +86,7 @@ export function views(lab) {
   test("a click on a gateway shows its routers, members and access LANs", () =>
     lab.visit(async (page) => {
       for (const [id, name, title, resource, at] of [
-        [2, "paris", "Routers", "routers", (o) => o.gateway],
+        [2, "paris", "Protocol routers", "routers", (o) => o.gateway],
         [3, "oslo", "Members of anycast groups", "members", (o) => o.gateway],
         [1, "berlin", "Access LANs", "access-links", (o) => o.id.gateway],
       ]) {
@@ -158,12 +158,46 @@ export function views(lab) {
       await says(page.locator(".count"), /^none \(\d+ without the filter\)/);
     }));
 
+  test("the view Trace opens with a working example of each kind, and completes the fields of a link", () =>
+    lab.visit(async (page, go) => {
+      const reaches = async (hop, address) => {
+        await says(page.locator(".hops li").last(), hop);
+        assert.match(new URL(page.url()).hash, address);
+        assert.deepEqual(await page.locator(".trace .bad").allTextContents(), []);
+      };
+      await page.getByRole("link", { name: "Trace", exact: true }).click();
+      await reaches(/^router r\d/, /^#\/trace\?client=[\d.]+&protocol=41&gateway=(berlin|paris|oslo)$/);
+      await page.getByLabel("Packet to").selectOption("group");
+      await reaches(/member/, /group=198.51.100.20/);
+      await page.getByLabel("Packet to").selectOption("metalink");
+      await reaches(/^router r\d/, /metalink=\d+&gateway=1$/);
+      await go("#/trace?gateway=3");
+      await reaches(/^router r4/, /protocol=41&gateway=3$/);
+    }));
+
+  test("an example does not overwrite what the user has typed meanwhile", () =>
+    lab.visit(async (page, go) => {
+      let resolve;
+      const typed = new Promise((resolved) => {
+        resolve = resolved;
+      });
+      await page.route("**/api/list", (route) => typed.then(() => route.continue()));
+      await go("#/trace");
+      await page.getByLabel("Client's IP address").fill("203.0.113.96");
+      const lastList = page.waitForResponse((response) => response.request().postData()?.includes('"gateways"'));
+      resolve();
+      await (await lastList).finished();
+      await page.getByLabel("Protocol", { exact: true }).fill("41");
+      await page.getByRole("button", { name: "Trace", exact: true }).click();
+      await says(page.locator(".hops"), /client 203.0.113.96/);
+    }));
+
   test("a trace has the stages and the rejected routers of `dmux explain`, and its link opens elsewhere", () =>
     lab.visit(
       async (page) => {
         await page.getByRole("link", { name: "Trace", exact: true }).click();
+        await page.locator(".stage").first().waitFor();
         await page.getByLabel("Client's IP address").fill("203.0.113.96");
-        await page.getByLabel("Protocol", { exact: true }).fill("41");
         await page.getByLabel("Provider").fill("8");
         await page.getByLabel("Gateway").fill("2");
         const words = ["--client", "203.0.113.96", "--protocol", "41", "--provider", "8", "--gateway", "2"];
@@ -196,6 +230,7 @@ export function views(lab) {
     lab.visit(async (page, go) => {
       await go("#/trace");
       await page.getByLabel("Packet to").selectOption("group");
+      await says(page.locator(".hops"), /member/);
       await page.getByLabel("Client's IP address").fill("203.0.113.13");
       await page.getByLabel("Group", { exact: true }).fill(GROUP);
       await page.getByLabel("Client's port").fill("40000");
