@@ -25,7 +25,7 @@ const MAX_NAME_WIDTH = { gateway: 180, machine: 120 };
 /** Free room at each end of a text, px. */
 const PADDING = 4;
 /** Place of a fan's lowest mark on the right, and the step to the mark above it, px. */
-const FAN = { first: { x: 44, y: -28 }, step: { x: -9, y: -20 } };
+const FAN = { first: { x: 30, y: -38 }, step: { x: -5, y: -20 } };
 /** The least room that a caption takes, so that gateways stay in place when their summaries arrive, px. */
 const MIN_EXTENT = { left: -75, right: 75, top: -MARK_RADIUS.gateway, bottom: 56 };
 /** Places along a link at which its round trip is tried, the best first. */
@@ -170,7 +170,7 @@ export function extentOf({ boxes }) {
  * @param {{from: Point, to: Point, rtt_us: number}[]} links
  * @param {Measure} measure
  * @returns {{gateways: LabelledGateway[], roundTrips: (Point & {text: string})[], backdrops: Box[]}}
- *   `backdrops` are the boxes of the names and summaries
+ *   `backdrops` are the boxes of the captions
  */
 export function placeLabels(gateways, links, measure) {
   const radius = MARK_RADIUS.gateway;
@@ -197,14 +197,13 @@ export function placeLabels(gateways, links, measure) {
     const hasName = labelled[n].lines.length > 0;
     if (hasName && claim(caption.boxes.summary, at)) labelled[n].lines.push(...caption.summary);
   }
-  const backdrops = taken.slice(gateways.length);
-
   for (const [n, { at, caption }] of gateways.entries()) {
     if (claim(caption.boxes.fan, at)) labelled[n].fan = caption.fan;
     else if (claim(caption.boxes.unnamedFan, at)) {
       labelled[n].fan = caption.fan.filter((spoke) => spoke.mark).map((spoke) => ({ ...spoke, label: "" }));
     }
   }
+  const backdrops = taken.slice(gateways.length);
 
   const roundTrips = [];
   for (const { from, to, rtt_us } of links) {

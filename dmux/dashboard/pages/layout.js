@@ -9,7 +9,7 @@ const DENSITY = 0.3;
 /** Minimum number of cells of the grid. */
 const MIN_CELLS = 20;
 /** Added to each round trip, so that the jitter between gateways in one data centre does not shape the map, µs. */
-const BASE_RTT_US = 1000;
+const BASE_RTT_US = 5000;
 /** Width below which a small map is drawn upright, px. */
 const UPRIGHT_BELOW = 560;
 /** Free room between the captions of two gateways, in which the round trip of their link fits, px. */
