@@ -64,7 +64,7 @@ async function ofProtocol(given) {
 async function ofGroup(given) {
   /** @type {[Group[], Machine | undefined]} */
   const [groups, client] = await Promise.all([objects("groups"), joinedClient()]);
-  const group = given.group ?? (groups.find(({ serving }) => serving.length) ?? groups.at(0))?.address;
+  const group = given.group ?? groups.find(({ serving }) => serving.length)?.address;
   return group ? { group, client: client?.address ?? ANY_CLIENT } : null;
 }
 

@@ -26,7 +26,11 @@ const KINDS = {
     fields: ["protocol", "client", "provider", "gateway"],
     needs: "live protocol router",
   },
-  group: { label: "an anycast group", fields: ["group", "client", "client_port"], needs: "anycast group" },
+  group: {
+    label: "an anycast group",
+    fields: ["group", "client", "client_port"],
+    needs: "anycast group with a serving member",
+  },
   metalink: { label: "a metalink", fields: ["metalink", "gateway"], needs: "metalink" },
 };
 const ALL_KINDS = /** @type {TraceKind[]} */ (Object.keys(KINDS));
@@ -277,8 +281,8 @@ export function traceView(about) {
     const found = await latestExample(example(kinds, given)).catch(showError);
     if (found === undefined) return;
     if (found === null) {
-      const missing = new Intl.ListFormat("en", { type: "disjunction" }).format(kinds.map((name) => KINDS[name].needs));
-      fill(result, html("p", { class: "notice" }, `There is nothing to trace yet: this network has no ${missing}.`));
+      const missing = new Intl.ListFormat("en").format(kinds.map((name) => `no ${KINDS[name].needs}`));
+      fill(result, html("p", { class: "notice" }, `There is nothing to trace yet: this network has ${missing}.`));
       return;
     }
 

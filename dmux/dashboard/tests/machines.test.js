@@ -153,17 +153,21 @@ describe("joined machines", () => {
       await eventually(async () => assert((await names("aside")).includes("server")));
     }));
 
-  test("the example of a trace has a joined client, and the page says if there is nothing to trace", () =>
+  test("there is nothing to trace until a member serves, and then the example has a joined client", () =>
     visit(browser, address, async (page, go) => {
-      const laptop = (await list("machines")).find(({ name }) => name === "laptop");
       await go("#/trace");
-      await says(page.locator(".hops li").last(), /^router /);
-      assert.equal(await page.getByLabel("Client's IP address").inputValue(), laptop.address);
-      assert.equal(await page.getByLabel("Gateway").inputValue(), "berlin");
-      assert.deepEqual(await page.locator(".trace .bad").allTextContents(), []);
+      await says(page.locator(".trace"), /^There is nothing to trace yet: this network has no live protocol router, /);
 
-      await page.getByLabel("Packet to").selectOption("metalink");
-      await says(page.locator(".trace"), /^There is nothing to trace yet: this network has no metalink\.$/);
+      const listen = "require('net').createServer((connection) => connection.destroy()).listen(80)";
+      const inServer = ["--target", `${agents.get("server").pid}`, "--net"];
+      agents.set("web server", start("nsenter", [...inServer, process.execPath, "--eval", listen]));
+      await eventually(async () => {
+        await page.reload();
+        await page.locator(".trace > *").first().waitFor();
+        assert.match(await page.locator(".trace").innerText(), /member [\d.]+:80\s+for new flows/);
+      });
+      const laptop = (await list("machines")).find(({ name }) => name === "laptop");
+      assert.equal(await page.getByLabel("Client's IP address").inputValue(), laptop.address);
     }));
 
   test("thousands of machines at a gateway are drawn as a few marks and a number", () =>
