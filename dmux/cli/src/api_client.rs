@@ -1,6 +1,7 @@
 //! Connections to a controller's operator API.
 
 mod connection;
+mod default_lab;
 
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -33,6 +34,7 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 use self::connection::with_port;
 pub use self::connection::{Connection, DEADLINE};
 use crate::contexts::{Context, Contexts};
+use crate::held_labs::{Description, FoundLab, LabError};
 use crate::input::{read_text, unix_now};
 use crate::output::print_warning;
 use crate::set_up::ca_cmd::{CA_CERTIFICATE_FILE, OPERATOR_CERTIFICATE_FILE, OPERATOR_KEY_FILE};
@@ -60,7 +62,7 @@ pub enum Format {
 #[derive(Debug, Clone, Args)]
 pub struct ApiArgs {
     /// API address of any controller of the cluster. Of several, separated by commas, the first that answers is used
-    /// [default: the current context's, or else 127.0.0.1:51710].
+    /// [default: the current context's, or else 127.0.0.1:51710, or a held lab on a machine without a dmux network].
     #[arg(long, env = "DMUX_API", value_name = "HOST[:PORT]", global = true)]
     api: Option<String>,
     /// Remote controllers and the certificate for them, by their name in `dmux context list`.
@@ -69,6 +71,9 @@ pub struct ApiArgs {
     /// Show what the cluster would change, and change nothing.
     #[arg(long, global = true, hide = true)]
     dry_run: bool,
+    /// Whether a held lab is never the default.
+    #[arg(skip)]
+    ignores_labs: bool,
 }
 
 /// Options of commands that change the cluster's state. Their help shows `--dry-run`, which the other commands accept
@@ -105,7 +110,51 @@ impl ApiArgs {
 
     /// The controller of these values of `--api` and `--context`.
     pub fn with(api: Option<String>, context: Option<String>) -> Self {
-        Self { api, context, dry_run: false }
+        Self { api, context, dry_run: false, ignores_labs: false }
+    }
+
+    /// The same, but never a held lab. A daemon must not serve a lab in place of a controller that starts later.
+    pub fn ignoring_labs(self) -> Self {
+        Self { ignores_labs: true, ..self }
+    }
+
+    /// The same, without the message that names a held lab.
+    pub(crate) fn quietly(self) -> Self {
+        match self.lab() {
+            Ok(Some(lab)) => Self::at(lab.api.clone()),
+            _ => self.ignoring_labs(),
+        }
+    }
+
+    /// Whether a command without options, in this process's environment, would look for a held lab.
+    pub fn would_find_labs() -> bool {
+        let variable = |name| std::env::var(name).ok();
+        Self::with(variable("DMUX_API"), variable("DMUX_CONTEXT")).is_default() && !default_lab::has_real_network()
+    }
+
+    /// The held lab that takes the place of this machine's controller.
+    fn lab(&self) -> Result<Option<&'static Description>, &'static LabError> {
+        if self.ignores_labs || !self.is_default() {
+            return Ok(None);
+        }
+        match default_lab::find() {
+            Ok(Some(FoundLab { description, .. })) => Ok(Some(description)),
+            Ok(None) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Fails if the user's labs leave the choice open. Says once which lab is used, if any.
+    fn announce_lab(&self) -> anyhow::Result<()> {
+        static SAID: Once = Once::new();
+        match self.lab() {
+            Ok(None) => {}
+            Ok(Some(lab)) => SAID.call_once(|| print_warning(format_args!("talking to the held lab {}", lab.name))),
+            // This machine's controller may be about to start.
+            Err(stale @ LabError::Stale(_)) => SAID.call_once(|| print_warning(stale)),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
     }
 
     /// Whether `--dry-run` is given.
@@ -150,6 +199,7 @@ impl ApiArgs {
 
     /// The same controllers, regardless of a later `dmux context use`.
     pub fn pinned(&self) -> anyhow::Result<Self> {
+        self.announce_lab()?;
         Ok(Self::with(Some(self.address()), self.context_name()?))
     }
 
@@ -170,6 +220,9 @@ impl ApiArgs {
 
     /// API addresses of the controllers, separated by commas.
     pub fn address(&self) -> String {
+        if let Ok(Some(lab)) = self.lab() {
+            return lab.api.clone();
+        }
         match self.context().ok().flatten() {
             Some(context) => addresses(&context.api, true),
             None => addresses(self.api.as_deref().unwrap_or(DEFAULT_API), false),
@@ -271,6 +324,7 @@ impl ApiArgs {
     }
 
     async fn renew_and_connect(&self, deadline: Duration) -> anyhow::Result<Connection> {
+        self.announce_lab()?;
         if let Err(error) = self.renew().await {
             print_warning(format_args!("the operator's certificate is not renewed: {error:#}"));
         }

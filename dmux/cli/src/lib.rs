@@ -13,6 +13,7 @@ pub mod api_client;
 pub mod change;
 pub mod contexts;
 pub mod gateway_backup;
+pub mod held_labs;
 pub mod input;
 pub mod kernel_conflicts;
 pub mod key_file;

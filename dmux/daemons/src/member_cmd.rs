@@ -161,7 +161,7 @@ pub(crate) async fn run(args: MemberArgs) -> anyhow::Result<()> {
         MemberArgs { join: Some(args), health, api, .. } => {
             ensure!(args.groups.len() == args.servers.len(), "give one --server for each --group");
             ensure!(!api.is_dry_run(), "--dry-run: joining a group has no dry run; omit it");
-            serve_all(&args, &health, &api).await
+            serve_all(&args, &health, &api.ignoring_labs()).await
         }
         MemberArgs { .. } => bail!("give --group and --server, or see `dmux member --help`"),
     }

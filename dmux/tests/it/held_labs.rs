@@ -1,5 +1,6 @@
 //! `dmux lab --hold`, with the commands and programs of the manual unchanged.
 
+mod found;
 mod own_table;
 
 use std::fs;
@@ -141,9 +142,9 @@ fn the_first_protocol_runs_without_root_and_survives_failures() {
 
 #[test]
 #[ignore = "long"]
-fn the_machines_of_another_lab_outlast_its_steps() {
+fn the_machines_of_another_lab_outlast_its_demonstration() {
     let _processors = reserve_processors();
-    let mut terminal = Terminal::with_lab("dmux lab --anycast --hold", "", &[]);
+    let mut terminal = Terminal::with_lab("dmux lab groups --hold --demo", "", &[]);
     assert_eq!(terminal.run("dmux lab start paris"), "switch2 is started\ncontroller2 runs already\n");
     let fetch = "import urllib.request as u; print(u.build_opener(u.ProxyHandler({})).open('http://198.51.100.20', timeout=2).read())";
     terminal.run(&format!("until dmux lab exec laptop -- python3 -c \"{fetch}\" | grep server2; do sleep 0.2; done"));
@@ -210,7 +211,7 @@ fn unmodified_programs_use_multicast_behind_nats() {
     let lab = "dmux lab --multicast --hold";
     assert!(manual(MULTICAST).contains(lab));
     let mut terminal = Terminal::with_lab(lab, manual(MULTICAST), &[]);
-    terminal.prints(0, &["behind a NAT", "9 of 9 steps passed"]);
+    terminal.prints(0, &["behind a NAT", "3 of 3 steps passed"]);
     let lines = |name| block(manual(MULTICAST), name).trim().split_once('\n').expect("two commands");
     let programs = [("socat", "carol", "239.1.2.3", "hello"), ("iperf", "dave", "ff0e::1234", "(0%)")];
     for (job, (name, host, group, expected)) in (1..).zip(programs) {
@@ -230,7 +231,7 @@ fn unmodified_programs_use_multicast_behind_nats() {
 fn ssh_and_rsync_reach_a_machine_by_its_name() {
     let _processors = reserve_processors();
     let mut terminal = Terminal::with_lab("dmux lab --rendezvous --hold --keep files", manual(I3), &[]);
-    terminal.prints(0, &["behind a NAT", "9 of 9 steps passed"]);
+    terminal.prints(0, &["behind a NAT", "2 of 2 steps passed"]);
     // Each host has a configuration of its own, and the lab's sshd has another port and user.
     let lines = |name| -> Vec<String> {
         let on_host = |line: &str| {

@@ -25,7 +25,7 @@ use crate::output::{error_text, print_warning};
 /// Timeout of a call. The controller queries its peers within that time.
 pub const DEADLINE: Duration = Duration::from_secs(5);
 /// Default ports of the API, without and with TLS.
-const LOCAL_PORT: u16 = 51710;
+pub(super) const LOCAL_PORT: u16 = 51710;
 const REMOTE_PORT: u16 = 51711;
 /// Time after which the next controller is tried beside one that has not answered.
 const NEXT_AFTER: Duration = Duration::from_millis(200);

@@ -70,7 +70,7 @@ fn with_names(command: Command) -> Command {
 /// Empty after any failure, because a message would garble the command line.
 fn candidates(kind: Kind) -> Vec<CompletionCandidate> {
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return Vec::new() };
-    let api = ApiArgs::with(typed("--api", "DMUX_API"), typed("--context", "DMUX_CONTEXT"));
+    let api = ApiArgs::with(typed("--api", "DMUX_API"), typed("--context", "DMUX_CONTEXT")).quietly();
     let found = runtime.block_on(async { tokio::time::timeout(TIMEOUT, read(&api, kind)).await });
     runtime.shutdown_background();
     let mut found = found.ok().and_then(Result::ok).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `dmux lab --anycast`: ordinary servers that share an anycast address, and an unmodified client.
+//! `dmux lab groups`: ordinary servers that share an anycast address, and an unmodified client.
 //!
 //! ```text
 //!   laptop ─── berlin ──5 ms─┬─ paris ─── server2 ─┐
@@ -60,6 +60,9 @@ pub(crate) async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()
     match phone {
         Some(phone) => phone.steps(lab, report, &servers[0]).await?,
         None => super::machines::skip(report, &["a phone"], "the kernel's IPv6"),
+    }
+    if !lab.demonstrates {
+        return Ok(());
     }
 
     let mut old = GroupConnection::begin(&laptop)?;

@@ -1,4 +1,4 @@
-//! `dmux lab --cloud`: docs/guide/start.md on cloud VMs and in homes.
+//! `dmux lab cloud`: docs/guide/start.md on cloud VMs and in homes.
 //!
 //! ```text
 //!   berlin ── 1:1 NAT ─┐            ┌─ NAT ── server
@@ -12,6 +12,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use dmux_cli::set_up::site_cmd::API_PORT;
 use dmux_lab::cloud::{Cloud, Place};
 use dmux_lab::wait::until_async;
 use dmux_lab::{Process, run};
@@ -20,6 +21,7 @@ use serde_json::json;
 use crate::flow::{LATE, ROUND};
 use crate::machines::{address, program};
 use crate::operator::PATIENCE;
+use crate::outside::ControllerApi;
 use crate::report::{Report, human, ms};
 use crate::web_server::{EchoConnection, FILE_SIZE, HTTP, SERVER, serve};
 
@@ -37,16 +39,27 @@ pub fn network(dir: &Path) -> anyhow::Result<Cloud> {
     Ok(cloud)
 }
 
-/// Runs all steps.
-pub(crate) async fn all(cloud: &mut Cloud, report: &mut Report) -> anyhow::Result<()> {
+/// The controllers' APIs, each on the loopback interface of its VM.
+pub(crate) fn controllers(cloud: &Cloud) -> Vec<ControllerApi> {
+    let address = (Ipv4Addr::LOCALHOST, API_PORT).into();
+    SITES.iter().map(|name| ControllerApi { address, namespace: Some(cloud.on(name).namespace()) }).collect()
+}
+
+/// Builds the network and checks it. The demonstration then kills a gateway, and lets certificates expire.
+pub(crate) async fn all(cloud: &mut Cloud, report: &mut Report, demonstrates: bool) -> anyhow::Result<()> {
     report.say("dmux lab: three cloud VMs with one address each, and a server and a laptop behind home routers\n");
     let berlin = cloud.machines["berlin"].public;
-    let up = format!("up --address {berlin} --ipv6 --certificate-lifetime {}s", LIFETIME.as_secs());
+    let mut up = format!("up --address {berlin} --ipv6");
+    if demonstrates {
+        up += &format!(" --certificate-lifetime {}s", LIFETIME.as_secs());
+    }
     let success = start(cloud, "berlin", &up).await?;
     report.step("up", true, vec![format!("berlin$ dmux {up}"), success], json!({}));
 
     // A laptop that misses berlin at first takes another gateway, which can die without the router.
-    cloud.on("laptop").ip(&format!("route add unreachable {berlin}"))?;
+    if demonstrates {
+        cloud.on("laptop").ip(&format!("route add unreachable {berlin}"))?;
+    }
     for (name, kind) in [("paris", "site"), ("oslo", "site"), ("server", "member --group 80/tcp"), ("laptop", "client")]
     {
         let token = run(&mut cloud.dmux("berlin", &format!("invite {kind}")))?;
@@ -55,11 +68,17 @@ pub(crate) async fn all(cloud: &mut Cloud, report: &mut Report) -> anyhow::Resul
         report.step("join", true, lines, json!({ "machine": name }));
     }
     let expiry = Instant::now() + LIFETIME;
-    let stranger = cloud.dmux("stranger", &format!("client --service {berlin}"));
-    cloud.processes.add(Process::spawn(&cloud.dir, "stranger", &stranger)?);
+    if demonstrates {
+        let stranger = cloud.dmux("stranger", &format!("client --service {berlin}"));
+        cloud.processes.add(Process::spawn(&cloud.dir, "stranger", &stranger)?);
+    }
 
     until_async(PATIENCE, "the laptop has IPv6", async || Ok(Some(get(cloud, SERVER.into(), "/")?))).await?;
     program(report, cloud.on("laptop"), &["curl", "-sS", "-m", "10", &format!("http://[{SERVER}]/")], "hello").await?;
+    if !demonstrates {
+        return pages(cloud, report).await;
+    }
+
     cloud.on("laptop").ip(&format!("route delete unreachable {berlin}"))?;
     pages(cloud, report).await?;
     let dead = killed_gateway(cloud, report).await?;

@@ -5,8 +5,6 @@ use std::convert::Infallible;
 use std::env;
 use std::ffi::OsString;
 use std::fs;
-use std::io::ErrorKind;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,27 +12,23 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Subcommand;
+use dmux_cli::api_client::ApiArgs;
+use dmux_cli::held_labs::{self, Answer, Description, Entrance, LabError, MAX_MESSAGE, Request, SOCKET_VARIABLE};
+use dmux_cli::output::{error_text, print_line};
 use dmux_lab::{Gateway, Processes};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
+use crate::outside::{self, ControllerApi, Outside};
 use crate::report::Report;
-use dmux_cli::output::{error_text, print_line};
 
 /// Folder of that module, in the lab's directory.
 pub const PYTHON_FOLDER: &str = "python";
-/// The variable with the path of the socket.
-const SOCKET_VARIABLE: &str = "DMUX_LAB";
 /// The machine with the switches and the controllers.
 const GATEWAYS: &str = "gateways";
-/// Maximum length of a request or an answer.
-const MAX_MESSAGE: u64 = 1 << 16;
-/// Time for a request, and for its answer.
+/// Time in which a request must arrive.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Subcommand)]
 pub enum LabCommand {
@@ -56,61 +50,17 @@ pub enum LabCommand {
         /// Name of the process, or of a gateway for its switch and its controller.
         name: String,
     },
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-enum Request {
-    Enter(String),
-    Kill(String),
-    Start(String),
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-enum Answer {
-    Entrance(Entrance),
-    Done(String),
-    Refused(String),
-}
-
-/// The way into a machine.
-#[derive(Debug, Serialize, Deserialize)]
-struct Entrance {
-    /// Files of its namespaces, by the names of `nsenter`.
-    namespaces: Vec<(String, String)>,
-    /// The lab's directory.
-    dir: PathBuf,
-    /// Addresses of the controllers' APIs, if the machine can reach them.
-    api: Option<String>,
+    /// The process that a held lab leaves outside its namespaces.
+    #[command(hide = true)]
+    Outside {
+        #[arg(long)]
+        dashboard: bool,
+    },
 }
 
 /// The socket of a host's `dmux endpoint --sockets`.
 pub fn endpoint_socket(dir: &Path, machine: &str) -> PathBuf {
     dir.join(format!("{machine}.sockets"))
-}
-
-/// The socket of the user's first held lab. Network namespaces share it, unlike an abstract one.
-fn socket_path() -> PathBuf {
-    env::var_os(SOCKET_VARIABLE).map(PathBuf::from).unwrap_or_else(|| {
-        let folder = env::var_os("XDG_RUNTIME_DIR").map_or_else(env::temp_dir, PathBuf::from);
-        folder.join(format!("dmux-lab-{}.socket", env::var("USER").unwrap_or_default()))
-    })
-}
-
-/// Refuses another user's process, because the socket may be in a shared folder.
-fn check_user(stream: &UnixStream) -> anyhow::Result<()> {
-    ensure!(stream.peer_cred()?.uid() == fs::metadata("/proc/self")?.uid(), "it belongs to another user");
-    Ok(())
-}
-
-async fn read<T: DeserializeOwned>(stream: &mut UnixStream, within: Duration) -> anyhow::Result<T> {
-    let mut message = Vec::new();
-    timeout(within, stream.take(MAX_MESSAGE).read_to_end(&mut message)).await.context("it does not answer")??;
-    Ok(serde_json::from_slice(&message)?)
-}
-
-async fn write(stream: &mut UnixStream, message: &impl Serialize) -> anyhow::Result<()> {
-    stream.write_all(&serde_json::to_vec(message)?).await?;
-    Ok(stream.shutdown().await?)
 }
 
 /// Runs a subcommand of `dmux lab`.
@@ -119,21 +69,24 @@ pub(crate) async fn run(command: LabCommand) -> anyhow::Result<()> {
         LabCommand::Exec { machine, command } => (Request::Enter(machine), command),
         LabCommand::Kill { name } => (Request::Kill(name), Vec::new()),
         LabCommand::Start { name } => (Request::Start(name), Vec::new()),
+        LabCommand::Outside { dashboard } => return outside::run(dashboard).await,
     };
-    let path = socket_path();
-    let mut stream = UnixStream::connect(&path).await.with_context(|| {
-        format!("no lab is held at {}: run `dmux lab --hold`, and wait until it prints its commands", path.display())
-    })?;
-    let exchange = async {
-        check_user(&stream)?;
-        write(&mut stream, &request).await?;
-        read(&mut stream, ANSWER_TIMEOUT).await
-    };
-    match (exchange.await.with_context(|| format!("the lab at {}", path.display()))?, request) {
+    let socket = chosen_socket()?;
+    match (held_labs::ask(&socket, &request)?, request) {
         (Answer::Entrance(entrance), Request::Enter(machine)) => match exec(&entrance, &machine, &program)? {},
         (Answer::Done(text), _) => print_line(text),
         (Answer::Refused(why), _) => bail!(why),
-        (Answer::Entrance(_), _) => bail!("the lab is of another release; start it again"),
+        (Answer::Entrance(_) | Answer::Description(_), _) => Err(LabError::OtherRelease(socket).into()),
+    }
+}
+
+/// The socket of the selected lab or of the first one. After the first lab has ended, that of the only other lab.
+fn chosen_socket() -> Result<PathBuf, LabError> {
+    let first = held_labs::first_socket();
+    let Err(error) = held_labs::connect(&first) else { return Ok(first) };
+    match held_labs::only_lab(&held_labs::sockets())? {
+        Some(lab) => Ok(lab.socket),
+        None => Err(error),
     }
 }
 
@@ -159,8 +112,13 @@ fn exec(entrance: &Entrance, machine: &str, program: &[OsString]) -> anyhow::Res
 
 /// The parts of a held lab that commands use.
 pub struct HeldLab<'a> {
+    /// The name, as in `dmux lab NAME`.
+    pub name: String,
     pub dir: &'a Path,
+    /// The gateways whose switch and controller are processes of the lab.
     pub gateways: &'a [Gateway],
+    /// The controllers of the cluster that commands talk to, in the order in which they are tried.
+    pub controllers: Vec<ControllerApi>,
     pub processes: &'a mut Processes,
     /// Files of the machines' network namespaces.
     pub machines: &'a BTreeMap<String, String>,
@@ -170,6 +128,7 @@ pub struct HeldLab<'a> {
 pub struct ControlSocket {
     listener: UnixListener,
     path: PathBuf,
+    description: Description,
 }
 
 impl Drop for ControlSocket {
@@ -181,22 +140,44 @@ impl Drop for ControlSocket {
 
 impl HeldLab<'_> {
     /// Opens the socket, and prints the commands that can be used.
-    pub(crate) async fn listen(&mut self, report: &Report) -> anyhow::Result<ControlSocket> {
-        let mut path = socket_path();
-        let is_stale =
-            UnixStream::connect(&path).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
-        if is_stale && fs::symlink_metadata(&path).is_ok_and(|file| file.file_type().is_socket()) {
-            // After a failure the lab takes the other path.
-            let _ = fs::remove_file(&path);
-        }
-        let mut lines = Vec::new();
-        let listener = UnixListener::bind(&path).or_else(|error| {
-            let taken = std::mem::replace(&mut path, self.dir.join("lab.socket"));
-            lines.push(format!("export {SOCKET_VARIABLE}={}    # {}: {error}", path.display(), taken.display()));
+    pub(crate) fn listen(&mut self, report: &Report, outside: Option<&Outside>) -> anyhow::Result<ControlSocket> {
+        let (api, network) = match outside {
+            Some(outside) => (outside.api.clone(), outside.network.clone()),
+            None => (self.addresses(), held_labs::network_namespace()),
+        };
+        let description = Description { name: self.name.clone(), api, network };
+
+        // Connecting removes the socket of a lab that was killed.
+        let mut path = held_labs::first_socket();
+        let _ = held_labs::connect(&path);
+        let has_other_lab = held_labs::sockets().iter().any(|other| held_labs::connect(other).is_ok());
+        let listener = UnixListener::bind(&path).or_else(|_| {
+            path = held_labs::further_socket();
             UnixListener::bind(&path)
         });
         let listener = listener.with_context(|| format!("set {SOCKET_VARIABLE} to a path for the lab's socket"))?;
-        let prefix = if self.machines.is_empty() { String::new() } else { format!("dmux lab exec {GATEWAYS} -- ") };
+
+        report.say("\nThe lab stays up until Ctrl-C. In another terminal:");
+        if has_other_lab || path != held_labs::first_socket() {
+            report.say(&format!("  export {SOCKET_VARIABLE}={}    # selects this lab among others", path.display()));
+        }
+        for line in self.commands(&description, outside) {
+            report.say(&format!("  {line}"));
+        }
+        report.say(&format!("Logs and certificates are in {}.", self.dir.display()));
+        Ok(ControlSocket { listener, path, description })
+    }
+
+    fn commands(&mut self, description: &Description, outside: Option<&Outside>) -> Vec<String> {
+        let mut lines = Vec::new();
+        if outside.map_or_else(ApiArgs::would_find_labs, |outside| outside.finds_labs) {
+            lines.push("dmux status    # the other commands find the lab in the same way".to_owned());
+        } else {
+            lines.push(format!("export DMUX_API={}    # or else commands go to your real network", description.api));
+            lines.push("dmux status".to_owned());
+        }
+
+        let prefix = if outside.is_some() { format!("dmux lab exec {GATEWAYS} -- ") } else { String::new() };
         for Gateway { api, name, .. } in self.gateways {
             lines.push(format!("{prefix}dmux status --api {api}    # the controller of {name}"));
         }
@@ -204,29 +185,39 @@ impl HeldLab<'_> {
             lines.push(format!("dmux lab exec MACHINE -- COMMAND    # {}", self.machine_names()));
         }
         lines.push(format!("dmux lab kill|start NAME    # {}", self.process_names()));
-        report.say("\nThe lab stays up until Ctrl-C. In another terminal:");
-        lines.iter().for_each(|line| report.say(&format!("  {line}")));
-        report.say(&format!("Logs and certificates are in {}.", self.dir.display()));
-        Ok(ControlSocket { listener, path })
+        lines
+    }
+
+    /// The API addresses in the lab's own namespace: all, so that commands go on working when the user has killed the first.
+    fn addresses(&self) -> String {
+        let reachable = self.controllers.iter().filter(|controller| controller.namespace.is_none());
+        reachable.map(|controller| controller.address.to_string()).collect::<Vec<_>>().join(",")
     }
 
     /// Answers commands. It must run on the main thread, because processes end with the thread that starts them.
     pub(crate) async fn serve(&mut self, socket: &ControlSocket) -> anyhow::Result<()> {
         loop {
-            let (mut stream, _) = socket.listener.accept().await.context("the lab's socket has failed")?;
-            let exchange = async {
-                check_user(&stream)?;
-                let answer = self.answer(read(&mut stream, REQUEST_TIMEOUT).await?);
-                write(&mut stream, &answer.unwrap_or_else(|error| Answer::Refused(error_text(&error)))).await
-            };
-            if let Err(error) = exchange.await {
+            let (stream, _) = socket.listener.accept().await.context("the lab's socket has failed")?;
+            if let Err(error) = self.exchange(stream, &socket.description).await {
                 tracing::debug!(%error, "a command for the lab was not answered");
             }
         }
     }
 
-    fn answer(&mut self, request: Request) -> anyhow::Result<Answer> {
+    async fn exchange(&mut self, mut stream: UnixStream, description: &Description) -> anyhow::Result<()> {
+        ensure!(held_labs::is_own_user(&stream), "it belongs to another user");
+        let mut message = Vec::new();
+        timeout(REQUEST_TIMEOUT, (&mut stream).take(MAX_MESSAGE).read_to_end(&mut message)).await??;
+
+        let answer = self.answer(serde_json::from_slice(&message)?, description);
+        let answer = answer.unwrap_or_else(|error| Answer::Refused(error_text(&error)));
+        stream.write_all(&serde_json::to_vec(&answer)?).await?;
+        Ok(stream.shutdown().await?)
+    }
+
+    fn answer(&mut self, request: Request, description: &Description) -> anyhow::Result<Answer> {
         let (name, is_start) = match request {
+            Request::Describe => return Ok(Answer::Description(description.clone())),
             Request::Enter(machine) => return self.entrance(&machine).map(Answer::Entrance),
             Request::Kill(name) => (name, false),
             Request::Start(name) => (name, true),
@@ -259,9 +250,8 @@ impl HeldLab<'_> {
         let network = if is_own { Some(own("net")) } else { self.machines.get(machine).cloned() };
         let network =
             network.with_context(|| format!("the lab has no machine {machine:?}; it has {}", self.machine_names()))?;
-        // All controllers, so that commands go on working when the user has killed the first.
-        let addresses: Vec<String> = self.gateways.iter().map(|gateway| gateway.api.to_string()).collect();
-        let api = if is_own && !addresses.is_empty() { Some(addresses.join(",")) } else { None };
+        let addresses = self.addresses();
+        let api = if is_own && !addresses.is_empty() { Some(addresses) } else { None };
         let namespaces = vec![("user".into(), own("user")), ("net".into(), network)];
         Ok(Entrance { namespaces, dir: self.dir.to_owned(), api })
     }

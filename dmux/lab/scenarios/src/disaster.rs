@@ -1,4 +1,4 @@
-//! `dmux lab --disaster`: two of three controllers are destroyed with their disks. The survivor becomes a new cluster,
+//! `dmux lab outages`: two of three controllers are destroyed with their disks. The survivor becomes a new cluster,
 //! and two new machines join it. Clients ping all the time.
 
 use std::time::{Duration, Instant};
@@ -32,12 +32,20 @@ struct Disaster<'a> {
 
 /// Runs all steps.
 pub(crate) async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
-    report.say("dmux lab --disaster: two of three controllers are destroyed with their disks, while clients ping\n");
+    if lab.demonstrates {
+        report.say("dmux lab outages: two of three controllers are destroyed with their disks, while clients ping\n");
+    } else {
+        report.say("dmux lab outages: three gateways, whose controllers you can kill and start\n");
+    }
     let survivor = Operator::new(lab.topology.gateway(SURVIVOR).api)?;
     let c1 = Client::attach(&lab.topology, lab.topology.host("c1"))?;
     let c2 = Client::attach(&lab.topology, lab.topology.host("c2"))?;
     let mut disaster = Disaster { lab, report, survivor, c1, c2 };
     disaster.start().await?;
+    if !disaster.lab.demonstrates {
+        return Ok(());
+    }
+
     disaster.step("destroyed", Disaster::destroy).await?;
     disaster.step("restarted", Disaster::restart_survivor).await?;
     disaster.step("new_cluster", Disaster::force_new_cluster).await?;

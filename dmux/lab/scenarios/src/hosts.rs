@@ -1,4 +1,4 @@
-//! `dmux lab --hosts`: machines whose networks have IPv4 only, with unmodified programs that use IPv6.
+//! `dmux lab hosts`: machines whose networks have IPv4 only, with unmodified programs that use IPv6.
 //!
 //! ```text
 //!   laptop ─── berlin ─┐
@@ -43,11 +43,16 @@ pub(crate) async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()
     machines.server.run(|| serve(SERVER.into()))??;
     addresses(lab, report, &machines).await?;
     programs(report, &machines).await?;
+    let ssh = changes::start_servers(lab, &machines.server)?;
+    if !lab.demonstrates {
+        return Ok(());
+    }
+
     let conversation = EchoConnection::begin(&machines.laptop)?;
     conversation.go_on(Instant::now()).await?;
     killed_router(lab, report, &conversation).await?;
     killed_gateway(lab, report, &machines, &conversation).await?;
-    changes::all(lab, report, &machines, &conversation).await
+    changes::all(lab, report, &machines, &conversation, ssh.as_deref()).await
 }
 
 fn machines(lab: &mut Lab) -> anyhow::Result<Machines> {

@@ -1,4 +1,4 @@
-//! `dmux lab --protocol`: a network for the user's own programs.
+//! `dmux lab protocols`: a network for the user's own programs.
 //!
 //! ```text
 //!   alice ─┬─ berlin ─── paris ─── oslo ─┬─ carol

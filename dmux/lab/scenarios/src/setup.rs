@@ -28,13 +28,15 @@ pub struct Lab {
     pub processes: Processes,
     /// Files of the machines' network namespaces, for `dmux lab exec`.
     pub machines: BTreeMap<String, String>,
+    /// Whether failures and measurements follow the steps that build and check the network.
+    pub demonstrates: bool,
     /// Namespaces and tasks that outlive the steps, for `--hold`.
     kept: Vec<Box<dyn Any>>,
 }
 
 impl Lab {
     /// Writes the program and the certificates to `dir`. Starts nothing.
-    pub fn prepare(topology: Topology, dir: &Path) -> anyhow::Result<Self> {
+    pub fn prepare(topology: Topology, dir: &Path, demonstrates: bool) -> anyhow::Result<Self> {
         let mut testbed = testbed(dir)?;
         testbed.logs = dir.join("log");
         fs::create_dir_all(&testbed.logs)?;
@@ -46,7 +48,14 @@ impl Lab {
                 testbed.issue_router(host.name, provider, host.address)?;
             }
         }
-        Ok(Self { topology, testbed, processes: Processes::default(), machines: BTreeMap::new(), kept: Vec::new() })
+        Ok(Self {
+            topology,
+            testbed,
+            processes: Processes::default(),
+            machines: BTreeMap::new(),
+            demonstrates,
+            kept: Vec::new(),
+        })
     }
 
     /// Creates a machine that lasts as long as the lab.

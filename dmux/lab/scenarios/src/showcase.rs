@@ -1,4 +1,4 @@
-//! `dmux lab --hold --dashboard`: an anycast group, a metalink and steady traffic, so that each view has content.
+//! `dmux lab --dashboard`: an anycast group, a metalink and steady traffic, so that each view has content.
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -41,7 +41,7 @@ pub(crate) async fn start(lab: &mut Lab, clients: [Client; 2]) -> anyhow::Result
     let topology = lab.topology.clone();
     let api = |gateway| ApiArgs::at(topology.gateway(gateway).api.to_string());
     configure(&api(ACCESS_GATEWAY)).await?;
-    // One of them is missing after the steps, depending on the first leader.
+    // One of them is missing after the demonstration, depending on the first leader.
     for router in ["r3", "r4"] {
         if !lab.process(router).is_ok_and(|process| process.check().is_ok()) {
             lab.start_router(router)?;

@@ -44,6 +44,10 @@ pub(crate) async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<[C
     stage.registrations().await?;
     stage.latencies().await?;
     stage.closest_router().await?;
+    if !stage.lab.demonstrates {
+        return Ok([stage.c1, stage.c2]);
+    }
+
     stage.named_provider().await?;
     stage.explained().await?;
     stage.killed_router().await?;
@@ -108,11 +112,13 @@ impl LabState<'_> {
     }
 
     async fn registrations(&mut self) -> anyhow::Result<()> {
-        let names = ["r1", "r2", "r3"];
+        // The demonstration starts r4 later, while the cluster has no leader.
+        let (count, names): (_, &[&str]) =
+            if self.lab.demonstrates { ("three", &["r1", "r2", "r3"]) } else { ("four", &["r1", "r2", "r3", "r4"]) };
         let mut lines =
-            vec!["three IPv6 routers registered (certificate, cookie, signature; replicated to all):".to_owned()];
+            vec![format!("{count} IPv6 routers registered (certificate, cookie, signature; replicated to all):")];
         let mut measured = Vec::new();
-        for name in names {
+        for &name in names {
             let began = Instant::now();
             self.lab.start_router(name)?;
             self.registered_everywhere(name, &[1, 2, 3]).await?;

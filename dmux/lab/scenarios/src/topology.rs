@@ -30,7 +30,7 @@ pub const SERVICE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 pub const C2_ADDRESSES: usize = 32;
 /// The laptop's attachments to the first and the second gateway.
 pub const LAPTOP: [&str; 2] = ["laptop", "laptop2"];
-/// Other machines in `--hosts`.
+/// Other machines in the lab `hosts`.
 pub const PHONE: &str = "phone";
 pub const ROUTER: &str = "router";
 /// Servers of the anycast group, at the second and the third gateway.
@@ -153,7 +153,7 @@ impl Topology {
         Ok(topology)
     }
 
-    /// The topology of `--hosts`: hosts with kernels of their own. The laptop can use two gateways.
+    /// The topology of the lab `hosts`: hosts with kernels of their own. The laptop can use two gateways.
     pub fn for_hosts() -> anyhow::Result<Self> {
         let host = |name, gateway, port, last, role| {
             let address = Ipv4Addr::new(203, 0, 113, last);
@@ -168,7 +168,7 @@ impl Topology {
         Self::build(hosts, &LINKS, None)
     }
 
-    /// The topology of `--anycast`: a laptop at the first gateway, and a server at each of the others.
+    /// The topology of the lab `groups`: a laptop at the first gateway, and a server at each of the others.
     pub fn for_anycast() -> anyhow::Result<Self> {
         let host = |name, gateway, last| {
             let address = Ipv4Addr::new(203, 0, 113, last);
@@ -178,7 +178,7 @@ impl Topology {
         Self::build(hosts, &LINKS, None)
     }
 
-    /// The topology of `--protocol`: a host at each gateway, and routers at the first and the third.
+    /// The topology of the lab `protocols`: a host at each gateway, and routers at the first and the third.
     pub fn for_protocol(protocol: ProtocolId, pcap: Option<&Path>) -> anyhow::Result<Self> {
         let host = |name, gateway, port, last, role| {
             let address = Ipv4Addr::new(203, 0, 113, last);
@@ -195,7 +195,7 @@ impl Topology {
         Ok(Self::build(hosts, &LINKS, pcap)?.for_programs(protocol))
     }
 
-    /// The gateways of `--internet` alone, for a lab that adds its own machines.
+    /// The gateways of the lab `routing` alone, for a lab that adds its own machines.
     pub fn without_hosts(protocol: ProtocolId) -> anyhow::Result<Self> {
         Ok(Self::build(Vec::new(), &[], None)?.for_programs(protocol))
     }
@@ -214,7 +214,7 @@ impl Topology {
         Self { protocol, ..self }
     }
 
-    /// The topology of `--internet`: a router at each gateway. The gateways reach each other through other networks.
+    /// The topology of the lab `routing`: a router at each gateway. The gateways reach each other through other networks.
     pub fn for_internet() -> anyhow::Result<Self> {
         let mut hosts = Vec::new();
         for (name, gateway) in [("r1", 1), ("r2", 2), ("r3", 3)] {

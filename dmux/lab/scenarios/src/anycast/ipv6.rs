@@ -95,6 +95,9 @@ impl Phone {
         let line =
             format!("the groups also have {GROUP}: a phone with only IPv6 gets {FILE_SIZE} bytes over a line of 1280");
         report.step("ipv6", true, vec![line], json!({}));
+        if !lab.demonstrates {
+            return Ok(());
+        }
 
         self.run(report, &format!("curl --silent --show-error --max-time 10 http://[{GROUP}]/"), SERVERS[0]).await?;
         self.run(report, &format!("dig +noall +stats +bufsize=4096 +time=1 @{GROUP} long.example TXT"), "rcvd: 3000")

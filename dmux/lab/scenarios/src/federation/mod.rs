@@ -1,4 +1,4 @@
-//! `dmux lab --federation`: two operators under one prefix. Their clusters peer; the peering breaks and returns;
+//! `dmux lab peering`: two operators under one prefix. Their clusters peer; the peering breaks and returns;
 //! anycast moves a router to the other operator; one operator's cluster dies.
 
 mod network;
@@ -15,8 +15,8 @@ use dmux_wire::ProviderId;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-pub use self::operators::gateways;
 use self::operators::{BERLIN, Host, NORTH_CLIENT, NORTH_ROUTER, OPERATORS, Operators, PARIS, PARIS_ROUTER};
+pub use self::operators::{GATEWAYS_OF_CLUSTER, gateways};
 use self::operators::{ROME, ROME_ROUTER, SOUTH_CLIENT};
 use super::client::Client;
 use super::flow::{Flow, LATE};
@@ -56,11 +56,13 @@ pub(crate) async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()
     let mut federation = Federation { lab, operators, north, south };
     federation.alone(report).await?;
     federation.peer(report).await?;
-    federation.break_peering(report).await?;
-    federation.move_router(report).await?;
-    federation.kill_site(report).await?;
-    federation.kill_cluster(report).await?;
-    federation.revive(report).await?;
+    if federation.lab.demonstrates {
+        federation.break_peering(report).await?;
+        federation.move_router(report).await?;
+        federation.kill_site(report).await?;
+        federation.kill_cluster(report).await?;
+        federation.revive(report).await?;
+    }
     let Federation { lab, operators, .. } = federation;
     lab.keep(operators);
     Ok(())

@@ -29,6 +29,9 @@ pub const OSLO: u16 = 2;
 pub const PARIS: u16 = 3;
 pub const ROME: u16 = 4;
 
+/// The number of gateways of each operator.
+pub const GATEWAYS_OF_CLUSTER: usize = 2;
+
 /// Name and place of each gateway, in ms.
 const GATEWAYS: [(&str, u64); 4] = [("berlin", 15), ("oslo", 0), ("paris", 19), ("rome", 27)];
 
@@ -69,7 +72,7 @@ impl Host {
 }
 
 fn operator_of(gateway: u16) -> usize {
-    usize::from(gateway - 1) / 2
+    usize::from(gateway - 1) / GATEWAYS_OF_CLUSTER
 }
 
 fn place(gateway: u16) -> Duration {
@@ -80,7 +83,7 @@ fn place(gateway: u16) -> Duration {
 pub fn gateways() -> anyhow::Result<Vec<Gateway>> {
     let mut gateways =
         (1..).zip(GATEWAYS).map(|(id, (name, _))| Gateway::new(id, name)).collect::<Result<Vec<_>, _>>()?;
-    for cluster in gateways.chunks_mut(2) {
+    for cluster in gateways.chunks_mut(GATEWAYS_OF_CLUSTER) {
         let members: Vec<_> = cluster.iter().map(|gateway| (gateway.id, gateway.raft)).collect();
         for (id, gateway) in (1..).zip(cluster) {
             gateway.configure(|config| config.members(members.clone()));

@@ -35,23 +35,29 @@ const NARROW: u16 = 1460;
 /// Address of the laptop in the provider's network.
 const NATIVE: &str = "2001:db8:b::2";
 
-/// Runs all steps.
+/// Starts the server's DNS, SSH and QUIC. Returns the configuration file for ssh, if its server is installed.
+pub(super) fn start_servers(lab: &mut Lab, server: &NetNamespace) -> anyhow::Result<Option<String>> {
+    serve_names(server)?;
+    let ssh = sshd::start(lab, server, &format!("Host server\nHostName {SERVER}\n"))?;
+    if ssh.is_some() {
+        fs::write(lab.testbed.path("ssh/file"), vec![b'x'; FILE_SIZE])?;
+    }
+    start_quic_server(lab, server)?;
+    Ok(ssh)
+}
+
+/// Runs all steps. `ssh` is the result of [`start_servers`].
 pub(super) async fn all(
     lab: &mut Lab,
     report: &mut Report,
     machines: &Machines,
     conversation: &EchoConnection,
+    ssh: Option<&str>,
 ) -> anyhow::Result<()> {
-    serve_names(&machines.server)?;
-    let ssh = sshd::start(lab, &machines.server, &format!("Host server\nHostName {SERVER}\n"))?;
-    if ssh.is_some() {
-        fs::write(lab.testbed.path("ssh/file"), vec![b'x'; FILE_SIZE])?;
-    }
-    start_quic_server(lab, &machines.server)?;
     narrow_line(lab, report, machines, conversation).await?;
-    programs(lab, report, machines, ssh.as_deref()).await?;
+    programs(lab, report, machines, ssh).await?;
     native_ipv6(report, machines, conversation).await?;
-    programs(lab, report, machines, ssh.as_deref()).await
+    programs(lab, report, machines, ssh).await
 }
 
 fn serve_names(server: &NetNamespace) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! `dmux lab --internet`: gateways in three of six autonomous systems announce the same prefix by BGP.
+//! `dmux lab routing`: gateways in three of six autonomous systems announce the same prefix by BGP.
 //!
 //! ```text
 //!             65005
@@ -49,7 +49,7 @@ const LIMITS: [(u8, Duration); 2] = [(1, Duration::from_millis(500)), (6, Durati
 /// The labs on this network.
 #[derive(Debug, Clone, Copy)]
 pub enum Scenario {
-    /// `--internet`, which finally kills a gateway this many more times.
+    /// The lab `routing`, which finally kills a gateway this many more times.
     Failover {
         repeat: u32,
     },
@@ -111,6 +111,10 @@ async fn steps(
     let clients = clients.collect::<anyhow::Result<_>>()?;
     let mut internet = Internet { lab, report, network, clients };
     internet.announced().await?;
+    if !internet.lab.demonstrates {
+        return Ok(());
+    }
+
     internet.killed_gateway().await?;
     internet.drained().await?;
     internet.returned().await?;

@@ -1,4 +1,4 @@
-//! `dmux lab --rendezvous`: ssh and rsync between two hosts behind NATs, through i3.
+//! `dmux lab i3`: ssh and rsync between two hosts behind NATs, through i3.
 //!
 //! ```text
 //!   laptop: sshd, `dmux i3 listen`                   desk: ssh, rsync, `dmux i3 connect`
@@ -76,6 +76,10 @@ pub(super) async fn steps(lab: &mut Lab, report: &mut Report, network: &Network)
     homes::connect(lab, network, &desk, "office", OSLO, 1)?;
     let mut rendezvous = Rendezvous { lab, report, network, laptop, desk, config: String::new() };
     rendezvous.listening().await?;
+    if !rendezvous.lab.demonstrates {
+        return Ok(());
+    }
+
     rendezvous.compared().await?;
     rendezvous.events().await
 }

@@ -14,7 +14,7 @@ use crate::report::Report;
 /// The least goodput of the download, in percent of its lease. Headers take 8 %.
 const MIN_GOODPUT_PERCENT: f64 = 80.0;
 const NO_NAMESPACE: &str = "a TCP download: not tried, because it needs a network namespace, which the lab makes with `ip` \
-                            and `unshare` unless it is held";
+                            and `unshare`";
 
 /// Runs the experiment, which blocks. Returns the longest time for which the flood's sender was late.
 pub fn run(report: &mut Report, site: &Site, length: Duration) -> anyhow::Result<Duration> {

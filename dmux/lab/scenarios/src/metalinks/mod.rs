@@ -1,4 +1,4 @@
-//! `dmux lab --metalinks`: two provisioned metalinks and legacy traffic on one access link of 100 Mbit/s, as in figure
+//! `dmux lab metalinks`: two provisioned metalinks and legacy traffic on one access link of 100 Mbit/s, as in figure
 //! 3b of "Network Access in a Diversified Internet" (Wilson, Kuhns, Turner, §5.3).
 //!
 //! ```text
@@ -33,7 +33,7 @@ use tokio::task::block_in_place;
 
 use self::figure::Figure;
 use self::flows::Flow;
-use self::site::Site;
+use self::site::{NETS, Site};
 use super::report::{Report, human};
 use dmux_cli::output::print_warning;
 
@@ -63,24 +63,44 @@ pub struct Setup {
     pub has_namespace: bool,
 }
 
-/// Runs the experiment, and writes its drawing to `svg`.
+/// The options of the measurements.
+pub struct Demonstration<'a> {
+    /// The file for the drawing.
+    pub svg: &'a Path,
+    pub is_quick: bool,
+}
+
+/// Builds the network, and runs the demonstration if there is one.
 pub(crate) async fn run(
     report: &mut Report,
     dir: &Path,
-    svg: &Path,
     setup: Setup,
-    quick: bool,
+    demonstration: Option<Demonstration<'_>>,
 ) -> anyhow::Result<Site> {
     let mut site = Site::start(dir, setup)?;
-    let interval = INTERVALS[usize::from(quick)];
-    let outcome = experiment(report, &mut site, interval, svg).await;
+    let outcome = steps(report, &mut site, demonstration).await;
     if outcome.is_err() {
         site.processes.tails(super::TAIL).iter().for_each(print_warning);
     }
     outcome.map(|()| site)
 }
 
-async fn experiment(report: &mut Report, site: &mut Site, interval: Duration, svg: &Path) -> anyhow::Result<()> {
+/// Checks that a packet passes each metalink in both directions.
+fn check_metalinks(report: &mut Report, site: &Site) -> anyhow::Result<()> {
+    let mut lines = vec![format!("an endpoint has leased two metalinks on an access link of {}:", Rate(site.link))];
+    for (net, channel) in NETS.iter().zip(&site.channels) {
+        channel.open()?;
+        lines.push(format!(
+            "{} to metanet {}: packets pass in both directions",
+            Rate(net.rate(site.link)),
+            net.protocol
+        ));
+    }
+    report.step("start", true, lines, json!({}));
+    Ok(())
+}
+
+async fn steps(report: &mut Report, site: &mut Site, demonstration: Option<Demonstration<'_>>) -> anyhow::Result<()> {
     site.until_programmed().await?;
     let mut speed = None;
     if site.setup.is_bmv2 {
@@ -88,7 +108,11 @@ async fn experiment(report: &mut Report, site: &mut Site, interval: Duration, sv
     }
     site.offer_metanets().await?;
     let mlis = site.connect().await?;
+    let Some(Demonstration { svg, is_quick }) = demonstration else {
+        return block_in_place(|| check_metalinks(report, site));
+    };
 
+    let interval = INTERVALS[usize::from(is_quick)];
     let flows = Flow::all(site, interval, &mlis)?;
     report.say(&format!("{} s with {} flows…", (interval * WINDOWS).as_secs(), flows.len()));
     let received = block_in_place(|| flows::run(site, &flows, interval * WINDOWS))?;

@@ -1,4 +1,4 @@
-//! The multicast routers and their hosts, in the autonomous systems of `--internet`.
+//! The multicast routers and their hosts, in the autonomous systems of the lab `routing`.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! `dmux lab --multicast`: six multicast domains, one in each autonomous system of `--internet`.
+//! `dmux lab multicast`: six multicast domains, one in each autonomous system of the lab `routing`.
 //!
 //! ```text
 //!   alice, bob ─ d1 ─── d2 ─── d3 ─ carol
@@ -79,6 +79,10 @@ pub(super) async fn steps(lab: &mut Lab, report: &mut Report, network: &Network)
         Multicast { lab, report, network, packets: alice.packets_in(MEASUREMENT), alice, hosts, members };
     multicast.domains(began).await?;
     multicast.joined().await?;
+    if !multicast.lab.demonstrates {
+        return Ok(());
+    }
+
     multicast.tree().await?;
     multicast.delay().await?;
     multicast.left().await?;
