@@ -518,4 +518,4 @@ def test_the_plain_lab(guest):
 
 def test_the_lab_of_hosts(guest):
     with without_the_site(guest):
-        guest.sh("dmux lab --hosts")
+        guest.sh("dmux lab hosts")

@@ -93,7 +93,7 @@ impl Terminal {
 #[test]
 fn the_first_protocol_runs_without_root_and_survives_failures() {
     let _processors = reserve_processors();
-    let lab = "dmux lab --protocol 253 --hold";
+    let lab = "dmux lab protocols";
     assert!(manual(PROTOCOLS).contains(lab));
     let programs = ["router.py", "host.py", "bare_host.py"];
     // Root of a user namespace has no more rights than a user.
@@ -153,7 +153,7 @@ fn the_machines_of_another_lab_outlast_its_demonstration() {
 #[test]
 #[ignore = "needs root"]
 fn two_programs_greet_each_other_by_sockets_as_root() {
-    let lab = "sudo dmux lab --protocol 254 --hold";
+    let lab = "sudo dmux lab protocols --protocol 254";
     assert!(manual(SOCKETS).contains(lab));
     let mut terminal = Terminal::with_lab(lab, manual(SOCKETS), &["greet.c", "names.py", "names_router.py"]);
     let dir = terminal.dir.path().to_owned();
@@ -170,7 +170,7 @@ fn two_programs_greet_each_other_by_sockets_as_root() {
 #[ignore = "needs tshark"]
 fn wireshark_dissects_all_headers_in_the_captures_of_the_lab() {
     let _processors = reserve_processors();
-    let mut terminal = Terminal::with_lab("dmux lab --hold --dashboard --pcap captures", "", &[]);
+    let mut terminal = Terminal::with_lab("dmux lab --dashboard --pcap captures", "", &[]);
     for folder in ["proto", "protocols"] {
         symlink(format!("{REPOSITORY}/{folder}"), terminal.dir.path().join(folder)).unwrap();
     }
@@ -208,7 +208,7 @@ fn wireshark_dissects_all_headers_in_the_captures_of_the_lab() {
 #[ignore = "long, needs nft and socat and iperf and ffmpeg"]
 fn unmodified_programs_use_multicast_behind_nats() {
     let _processors = reserve_processors();
-    let lab = "dmux lab --multicast --hold";
+    let lab = "dmux lab multicast --hold";
     assert!(manual(MULTICAST).contains(lab));
     let mut terminal = Terminal::with_lab(lab, manual(MULTICAST), &[]);
     terminal.prints(0, &["behind a NAT", "3 of 3 steps passed"]);
@@ -230,7 +230,7 @@ fn unmodified_programs_use_multicast_behind_nats() {
 #[ignore = "long, needs nft and ssh and rsync"]
 fn ssh_and_rsync_reach_a_machine_by_its_name() {
     let _processors = reserve_processors();
-    let mut terminal = Terminal::with_lab("dmux lab --rendezvous --hold --keep files", manual(I3), &[]);
+    let mut terminal = Terminal::with_lab("dmux lab i3 --hold --keep files", manual(I3), &[]);
     terminal.prints(0, &["behind a NAT", "2 of 2 steps passed"]);
     // Each host has a configuration of its own, and the lab's sshd has another port and user.
     let lines = |name| -> Vec<String> {

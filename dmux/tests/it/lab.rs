@@ -61,16 +61,13 @@ fn every_step_of_the_lab_of_machines_holds() {
     let programs = ["program"; 5];
     let native = ["native_ipv6", "program", "native_ipv6_lost"];
     let expected = [&before[..], &["narrow_line"], &programs, &native, &programs].concat();
-    assert_eq!(names(&steps_of(&["--hosts"])), expected);
+    assert_eq!(names(&steps_of(&["hosts"])), expected);
 }
 
 #[test]
 #[ignore = "long"]
 fn clients_lose_nothing_in_the_lab_of_a_disaster() {
-    assert_eq!(
-        names(&steps_of(&["--disaster"])),
-        ["start", "destroyed", "restarted", "new_cluster", "joined", "joined"]
-    );
+    assert_eq!(names(&steps_of(&["outages"])), ["start", "destroyed", "restarted", "new_cluster", "joined", "joined"]);
 }
 
 #[test]
@@ -91,13 +88,13 @@ fn every_step_of_the_lab_of_an_anycast_group_holds() {
         "full",
         "killed_gateway",
     ];
-    assert_eq!(names(&steps_of(&["--anycast"])), expected);
+    assert_eq!(names(&steps_of(&["groups"])), expected);
 }
 
 #[test]
 #[ignore = "long"]
 fn every_step_of_the_lab_of_autonomous_systems_holds() {
-    let steps = steps_of(&["--internet"]);
+    let steps = steps_of(&["routing"]);
     assert_eq!(names(&steps), ["start", "announced", "killed_gateway", "drained", "returned"]);
     // The gateway of each client.
     let gateways = |step: &Value| {
@@ -112,7 +109,7 @@ fn every_step_of_the_lab_of_autonomous_systems_holds() {
 #[test]
 #[ignore = "long"]
 fn every_step_of_the_multicast_lab_holds() {
-    let steps = steps_of(&["--multicast"]);
+    let steps = steps_of(&["multicast"]);
     let expected =
         ["start", "domains", "joined", "tree", "delay", "left", "killed_router", "killed_gateway", "returned"];
     assert_eq!(names(&steps), expected);
@@ -125,7 +122,7 @@ fn every_step_of_the_multicast_lab_holds() {
 fn every_step_of_the_lab_of_two_operators_holds() {
     let peering = ["start", "peered", "closest_router", "broken_peering"];
     let failures = ["moved_router", "killed_site", "killed_cluster", "returned"];
-    assert_eq!(names(&steps_of(&["--federation"])), [peering, failures].concat());
+    assert_eq!(names(&steps_of(&["peering"])), [peering, failures].concat());
 }
 
 #[test]
@@ -133,7 +130,7 @@ fn every_step_of_the_lab_of_two_operators_holds() {
 fn the_labs_hold_on_bmv2() {
     assert_eq!(names(&steps_of(&["--switch", "bmv2"])), STEPS);
     assert_eq!(names(&steps_of(&["--switch", "mixed"])), STEPS);
-    for lab in ["--anycast", "--hosts", "--disaster", "--internet", "--multicast", "--federation"] {
+    for lab in ["groups", "hosts", "outages", "routing", "multicast", "peering"] {
         steps_of(&[lab, "--switch", "bmv2"]);
     }
 }
@@ -142,7 +139,7 @@ fn the_labs_hold_on_bmv2() {
 /// only the order of the rates is checked.
 fn metalinks_precede_legacy_traffic(options: &[&str]) -> Vec<Value> {
     let _processors = reserve_processors();
-    let lab = ["lab", "--metalinks", "--quick", "--json", "--svg", "/dev/null"];
+    let lab = ["lab", "metalinks", "--quick", "--json", "--svg", "/dev/null"];
     let output = Command::new(DMUX).args(lab).args(options).output().unwrap();
     let document: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {output:?}"));
 
@@ -189,5 +186,5 @@ fn the_lab_of_metalinks_fits_its_rates_to_what_bmv2_forwards() {
 #[ignore = "long, needs nft"]
 fn every_step_of_the_lab_of_cloud_vms_holds() {
     let expected = "up join join join join program pages killed_gateway renewal returned stranger revoked";
-    assert_eq!(names(&steps_of(&["--cloud"])).join(" "), expected);
+    assert_eq!(names(&steps_of(&["cloud"])).join(" "), expected);
 }

@@ -40,9 +40,9 @@ fn start_peer(pipeline: &Path, testbed: &Testbed, processes: &mut Processes) -> 
     Ok(gateways)
 }
 
-/// The outage that `dmux lab --federation` measures, in ms.
+/// The outage that `dmux lab peering` measures, in ms.
 fn site_outage(testbed: &Testbed) -> Result<f64> {
-    let report: serde_json::Value = serde_json::from_str(&testbed.run(&["lab", "--federation", "--json"])?)?;
+    let report: serde_json::Value = serde_json::from_str(&testbed.run(&["lab", "peering", "--json"])?)?;
     let mut steps = report["steps"].as_array().into_iter().flatten();
     steps.find_map(|step| step["measured"]["outage_ms"].as_f64()).context("the lab reports no outage")
 }

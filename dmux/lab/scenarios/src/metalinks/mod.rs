@@ -77,7 +77,7 @@ pub(crate) async fn run(
     setup: Setup,
     demonstration: Option<Demonstration<'_>>,
 ) -> anyhow::Result<Site> {
-    let mut site = Site::start(dir, setup)?;
+    let mut site = Site::start(dir, setup, demonstration.is_some())?;
     let outcome = steps(report, &mut site, demonstration).await;
     if outcome.is_err() {
         site.processes.tails(super::TAIL).iter().for_each(print_warning);

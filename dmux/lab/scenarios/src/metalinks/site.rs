@@ -114,8 +114,8 @@ pub struct Site {
 }
 
 impl Site {
-    /// Starts the switch, the controller and the routers.
-    pub fn start(dir: &Path, setup: Setup) -> anyhow::Result<Self> {
+    /// Starts the switch, the controller and the routers. `measures`: rates will be measured.
+    pub fn start(dir: &Path, setup: Setup, measures: bool) -> anyhow::Result<Self> {
         let mut gateway = Gateway::new(GATEWAY.0.0, "gateway")?;
         gateway.set_only_member();
         let program = if setup.is_bmv2 { Program::Core } else { Program::Full };
@@ -152,7 +152,7 @@ impl Site {
         let mut site =
             Self { setup, link: LINK, testbed, gateway, processes, channels, relays, links, _patches: patches };
         // A compilation during the experiment would disturb its rates.
-        site.testbed.compiles_at_load = true;
+        site.testbed.compiles_at_load = measures;
         site.processes.add_all(site.testbed.start_gateway(&site.gateway)?);
         site.testbed.issue_provider(PROVIDER, &NETS.map(|net| net.protocol))?;
         for (index, net) in NETS.iter().enumerate() {
