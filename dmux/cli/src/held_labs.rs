@@ -82,7 +82,7 @@ pub enum LabError {
     Unresponsive { socket: PathBuf, cause: io::Error },
     #[error("the lab at {} is of another release; start it again", .0.display())]
     OtherRelease(PathBuf),
-    #[error("several labs are held; end all but one, or select one:{}", choices(.0))]
+    #[error("several labs are held; end all but one, or select one with {}", choices(.0))]
     Several(Vec<FoundLab>),
 }
 
@@ -93,12 +93,13 @@ pub struct FoundLab {
     pub description: Description,
 }
 
+/// One line, because `dmux status` shows it as the cause of a problem.
 fn choices(labs: &[FoundLab]) -> String {
-    let mut text = String::new();
+    let mut choices = Vec::new();
     for FoundLab { socket, description } in labs {
-        text += &format!("\n  export {SOCKET_VARIABLE}={}    # the lab {}", socket.display(), description.name);
+        choices.push(format!("`export {SOCKET_VARIABLE}={}` (the lab {})", socket.display(), description.name));
     }
-    text
+    choices.join(" or ")
 }
 
 /// The name of this process's network namespace.
@@ -273,7 +274,7 @@ mod tests {
         let labs = ["cloud", "groups"].map(|name| hold(dir.path(), name, network_namespace()));
         let error = only_lab(&sockets_in(dir.path())).unwrap_err().to_string();
         for FoundLab { socket, description } in labs {
-            let line = format!("export DMUX_LAB={}    # the lab {}", socket.display(), description.name);
+            let line = format!("`export DMUX_LAB={}` (the lab {})", socket.display(), description.name);
             assert!(error.contains(&line), "{error}");
         }
     }
