@@ -1,4 +1,4 @@
-// The dashboard of `dmux lab --hold --dashboard`, in a browser. All tests share one lab, and run in this order.
+// The dashboard of `dmux lab --dashboard`, in a browser. All tests share one lab, and run in this order.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
