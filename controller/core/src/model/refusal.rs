@@ -212,7 +212,9 @@ pub enum Refusal {
     #[error("there is no such machine; `dmux get machines` lists all")]
     NoSuchMachine,
     /// The machine runs the only gateway.
-    #[error("this machine is the last gateway, so it cannot be removed; to end the network, run `dmux leave --force` on it")]
+    #[error(
+        "this machine is the last gateway, so it cannot be removed; to end the network, run `dmux leave --force` on it"
+    )]
     LastGateway,
     /// The key is that of a removed machine.
     #[error("this machine was removed, which cannot be undone; it can join again with a new key and a new token")]
