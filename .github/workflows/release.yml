@@ -1,9 +1,11 @@
 # Publishes a release for a tag such as v0.1.3: the files of `make dist`, and a container image for both architectures.
+# Started by hand, it only builds and tests them.
 name: Release
 
 on:
   push:
-    tags: ["v*"]
+    tags: ["v[0-9]+.[0-9]+.[0-9]+"]
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -20,19 +22,20 @@ jobs:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2
       - name: The tag names the version of the code
+        if: github.event_name == 'push'
         run: test "v$(cargo pkgid --package dmux | sed 's/.*[#@]//')" = "$GITHUB_REF_NAME"
       - name: Tools
         run: |
           git config --global --add safe.directory "$PWD"
           rustup target add aarch64-unknown-linux-gnu
-          cargo install --locked cargo-deb
+          cargo install --locked cargo-deb --version 3.8.0
           apt-get update
           apt-get install --yes --no-install-recommends gcc-aarch64-linux-gnu libc6-dev-arm64-cross \
             python3-venv qemu-system-arm mmdebstrap cpio kmod iproute2
           python3 -m venv .venv
           .venv/bin/pip install --no-deps -r ptf-tests/requirements.txt
       - run: make dist
-      - run: target/x86_64-unknown-linux-gnu/release/dmux lab
+      - run: apt-get install --yes ./target/dist/dmux_*_amd64.deb && dmux lab
       - run: make test-arm64
       - uses: actions/upload-artifact@v4
         with:
@@ -41,6 +44,7 @@ jobs:
 
   publish:
     needs: build
+    if: github.event_name == 'push'
     runs-on: ubuntu-latest
     timeout-minutes: 30
     permissions:

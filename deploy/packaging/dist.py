@@ -145,12 +145,13 @@ def write_checksums(directory: Path) -> None:
 
 
 def build(architectures: list[Architecture]) -> None:
+    # A failed build must not leave files of an earlier commit that look like its result.
+    shutil.rmtree(DIST, ignore_errors=True)
     check_tools(architectures)
+
     book = TARGET / "book"
     run(sys.executable, ROOT / "deploy" / "book", "--out", book)
 
-    # A failed build must not leave files of an earlier commit that look like its result.
-    shutil.rmtree(DIST, ignore_errors=True)
     for architecture in architectures:
         build_binary(architecture)
 

@@ -12,7 +12,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from guest import Guest, GuestError, download_debian
+from guest import CASE_TIMEOUT, Guest, GuestError, download_debian
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
@@ -102,7 +102,7 @@ def ptf() -> str:
 
     log = guest.directory / "ptf.log"
     with guest.running_until(re.compile("the switch listens")), log.open("w") as output:
-        subprocess.run(command, stdout=output, stderr=subprocess.STDOUT, check=False)
+        subprocess.run(command, stdout=output, stderr=subprocess.STDOUT, timeout=CASE_TIMEOUT, check=True)
     # The embedded switch has all that the tests need, so none may be skipped.
     return expect(r"(?m)^[1-9]\d* passed, 0 failed$", log.read_text())
 
@@ -115,7 +115,7 @@ def run_cases(names: list[str]) -> int:
     for name in names:
         try:
             print(f"ok      {name}: {CASES[name]()}", flush=True)
-        except GuestError as error:
+        except (GuestError, subprocess.SubprocessError) as error:
             failed += 1
             print(f"FAILED  {name}: {error}; the logs are in {CACHE / name}", flush=True)
     print(f"{len(names) - failed} passed, {failed} failed")

@@ -16,8 +16,8 @@ SUITE = "bookworm"
 PACKAGES = "busybox-static,libgcc-s1,linux-image-cloud-arm64"
 LIBRARIES = ["ld-linux-aarch64.so.1", "libc.so.6", "libdl.so.2", "libgcc_s.so.1", "libm.so.6", "libpthread.so.0"]
 MODULES = ["virtio_pci", "virtio_net"]
-# In seconds. An emulated guest is about twenty times slower than its host.
-SCRIPT_TIMEOUT = 3600
+# In seconds. A case takes about a minute on an idle machine.
+CASE_TIMEOUT = 1800
 
 INIT = """#!/bin/busybox sh
 /bin/busybox --install -s /bin
@@ -139,7 +139,7 @@ class Guest:
                 qemu.kill()
 
     def wait_for(self, line: re.Pattern[str], qemu: "subprocess.Popen[bytes]") -> re.Match[str]:
-        deadline = time.monotonic() + SCRIPT_TIMEOUT
+        deadline = time.monotonic() + CASE_TIMEOUT
         while time.monotonic() < deadline:
             # Before the output is read, so that the last line of a guest that has just stopped is not missed.
             has_stopped = qemu.poll() is not None
@@ -148,7 +148,7 @@ class Guest:
             if has_stopped:
                 raise GuestError(f"the guest has stopped without printing `{line.pattern}`")
             time.sleep(0.5)
-        raise GuestError(f"the guest has not printed `{line.pattern}` within {SCRIPT_TIMEOUT} s")
+        raise GuestError(f"the guest has not printed `{line.pattern}` within {CASE_TIMEOUT} s")
 
     def run(self) -> str:
         """Runs the script, which must succeed. Returns its output."""

@@ -112,7 +112,7 @@ fn selected_socket() -> Option<PathBuf> {
 }
 
 fn socket_directory() -> PathBuf {
-    env::var_os("XDG_RUNTIME_DIR").map_or_else(env::temp_dir, PathBuf::from)
+    env::var_os("XDG_RUNTIME_DIR").filter(|path| !path.is_empty()).map_or_else(env::temp_dir, PathBuf::from)
 }
 
 fn socket_named(distinction: &str) -> PathBuf {

@@ -170,7 +170,7 @@ export function extentOf({ boxes }) {
  * @param {{from: Point, to: Point, rtt_us: number}[]} links
  * @param {Measure} measure
  * @returns {{gateways: LabelledGateway[], roundTrips: (Point & {text: string})[], backdrops: Box[]}}
- *   `backdrops` are the boxes of the captions
+ *   `backdrops` are the boxes of the captions, which hide the links behind them
  */
 export function placeLabels(gateways, links, measure) {
   const radius = MARK_RADIUS.gateway;

@@ -51,7 +51,8 @@ fn has_listener(address: SocketAddr) -> bool {
     !try_connection(address).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
-/// Sets SO_REUSEADDR for the same reason as the connections to the API do: the socket may connect to itself.
+/// If nothing listens, the socket may get the wanted port as its own, and connect to itself. SO_REUSEADDR then lets a
+/// starting controller bind that port all the same.
 fn try_connection(address: SocketAddr) -> io::Result<()> {
     let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     set_socket_reuseaddr(&socket, true)?;

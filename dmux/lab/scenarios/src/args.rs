@@ -15,7 +15,7 @@ use crate::control::LabCommand;
 const EXPERIMENTAL_PROTOCOL: ProtocolId = ProtocolId(253);
 const DEFAULT_SVG: &str = "metalinks.svg";
 
-/// The labs. Each has the name of its guide, except for `cloud`, because `dmux lab start` starts a process.
+/// The labs, named after the subjects of their guides. None can be called `start`, `kill` or `exec`, which are commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LabName {
     /// Three gateways, four routers for IPv6 and two clients. A router, a controller and a switch die.
@@ -216,15 +216,17 @@ impl LabArgs {
 
     fn unsupported_option(&self, lab: LabName) -> Option<&'static str> {
         use LabName::{Cloud, Metalinks, Outages, Protocols, Routing, Tour};
+        // Released command lines, which choose the lab by a flag, could give the last four options to any lab.
+        let is_named = self.lab.is_some();
         let misfits = [
             ("--switch", self.switch != Switches::Embedded && lab == Cloud),
             ("--pipeline", self.pipeline.is_some() && matches!(lab, Cloud | Metalinks)),
             ("--pcap", self.pcap.is_some() && !matches!(lab, Tour | Outages | Protocols)),
             ("--protocol", self.protocol.is_some() && lab != Protocols),
-            ("--repeat", self.repeat > 0 && lab != Routing),
-            ("--from-hosts", self.from_hosts && lab != Metalinks),
-            ("--quick", self.quick && lab != Metalinks),
-            ("--svg", self.svg.is_some() && lab != Metalinks),
+            ("--repeat", is_named && self.repeat > 0 && lab != Routing),
+            ("--from-hosts", is_named && self.from_hosts && lab != Metalinks),
+            ("--quick", is_named && self.quick && lab != Metalinks),
+            ("--svg", is_named && self.svg.is_some() && lab != Metalinks),
         ];
         misfits.into_iter().find(|(_, is_misfit)| *is_misfit).map(|(option, _)| option)
     }
@@ -310,9 +312,15 @@ mod tests {
     }
 
     #[test]
+    fn a_released_flag_still_accepts_the_options_of_another_lab() {
+        assert_eq!(plan("--hosts --quick --svg rates.svg --from-hosts"), plan("hosts"));
+        assert_eq!(plan("--anycast --repeat 2"), plan("groups"));
+    }
+
+    #[test]
     fn two_labs_and_the_options_of_another_lab_are_refused() {
         assert_eq!(plan("hosts --anycast"), Err(UsageError::TwoLabs(LabName::Hosts, LabName::Groups)));
-        assert_eq!(plan("--quick"), Err(UsageError::Unsupported { option: "--quick", lab: LabName::Tour }));
+        assert_eq!(plan("tour --quick"), Err(UsageError::Unsupported { option: "--quick", lab: LabName::Tour }));
         assert_eq!(
             plan("cloud --switch bmv2"),
             Err(UsageError::Unsupported { option: "--switch", lab: LabName::Cloud })

@@ -111,7 +111,7 @@ fn enter_namespace(args: &LabArgs, plan: Plan) -> anyhow::Result<bool> {
         _ => true,
     };
     // The demonstration of metalinks skips its download if it gets no namespace.
-    let wants_download = plan.demonstrates && !args.from_hosts;
+    let wants_download = plan.lab == LabName::Metalinks && plan.demonstrates && !args.from_hosts;
     if !is_required && !wants_download {
         return Ok(false);
     }
