@@ -12,6 +12,7 @@
 pub mod api_client;
 pub mod change;
 pub mod contexts;
+pub mod directories;
 pub mod gateway_backup;
 pub mod held_labs;
 pub mod input;

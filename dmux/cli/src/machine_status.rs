@@ -9,10 +9,9 @@ use dmux_api::v1::{Finding, StatusReport};
 use dmux_host_base::status::{self, Status, StatusRequests};
 use serde::{Deserialize, Serialize};
 
+use crate::directories::ETC;
 use crate::names::shown_grants;
 
-/// The directory of a machine's configuration and keys, unless DMUX_DIR or `--dir` names another.
-pub const ETC: &str = "/etc/dmux";
 /// The two parts of the name of the agent's socket.
 const KIND: &str = "agent";
 const NAME: &str = "status";

@@ -1,6 +1,7 @@
 //! Network namespaces, which leave the machine's network unchanged. A program first runs again under `unshare`, because
 //! a process with threads cannot enter a user namespace. There it makes a [`NetNamespace`] for each host.
 
+use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -46,8 +47,15 @@ pub fn reexecute(privileges: Privileges) -> Result<Command> {
         return Err(Error::NoNamespace(stderr));
     }
     let mut command = privileges.unshare(&std::env::current_exe()?);
-    command.env(INSIDE, "1");
+    command.env(INSIDE, "1").env("PATH", with_system_directories(std::env::var_os("PATH")));
     Ok(command)
+}
+
+/// Debian keeps `nft`, `tc` and `sysctl` off an ordinary user's PATH, but in the namespace the user may run them.
+fn with_system_directories(path: Option<OsString>) -> OsString {
+    let mut path = path.filter(|path| !path.is_empty()).unwrap_or_else(|| "/usr/bin:/bin".into());
+    path.push(":/usr/sbin:/sbin");
+    path
 }
 
 /// Whether [`reexecute`] has started this process.
@@ -64,4 +72,16 @@ pub fn enter(privileges: Privileges) -> Result<()> {
     }
     ip("link set lo up")?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_system_directories_come_after_the_users_own() {
+        assert_eq!(with_system_directories(Some("/opt/bin".into())), "/opt/bin:/usr/sbin:/sbin");
+        // An empty entry would stand for the working directory.
+        assert_eq!(with_system_directories(Some(OsString::new())), "/usr/bin:/bin:/usr/sbin:/sbin");
+    }
 }

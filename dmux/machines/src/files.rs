@@ -9,10 +9,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use dmux_cli::directories::{ETC, STATE};
 use dmux_cli::input::read_text;
 use dmux_cli::machine_folder::MachineFolder;
-use dmux_cli::machine_status::ETC;
-use dmux_cli::set_up::site_cmd::STATE;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::replace_file;
 use dmux_kernel::file::{create_directories, sync_name};

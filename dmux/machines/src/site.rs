@@ -3,12 +3,13 @@
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
 
 use anyhow::Context;
+use dmux_cli::directories::STATE;
 use dmux_cli::input::{read_text, unix_now};
 use dmux_cli::machine_folder::KEY;
 use dmux_cli::machine_status::Check;
 use dmux_cli::output::print_line;
 use dmux_cli::set_up::ca_cmd::CONTROLLERS;
-use dmux_cli::set_up::site_cmd::{API_PORT, CLUSTER_PORT, P4RUNTIME_PORT, STATE, comments};
+use dmux_cli::set_up::site_cmd::{API_PORT, CLUSTER_PORT, P4RUNTIME_PORT, comments};
 use dmux_controller::config::{ConfigBuilder, ConfigFile};
 use dmux_controller::machines::{
     AGENT_HOP, Grant, JOIN_PORT, Machine, Network, SiteIssuer, inner_gateway_address, replace_file,

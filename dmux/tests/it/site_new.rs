@@ -161,3 +161,18 @@ fn the_configuration_fits_the_machine() {
         assert_eq!(lan.config(2).site.next_hops["upstream"].mtu, 1500);
     });
 }
+
+#[test]
+fn a_user_without_privileges_can_write_the_configuration() {
+    inside(|| {
+        let lan = Lan::new(1);
+        let mut unprivileged = lan.machines[0].command("setpriv");
+        unprivileged.args(["--bounding-set=-all", "--inh-caps=-all", DMUX]).current_dir(lan.dir());
+        let arguments = "site new --name g1 --address 10.0.0.101 --interface eth0 --next-hop 10.0.0.254 --out site1";
+
+        let outcome = dmux_lab::outcome(unprivileged.args(arguments.split_whitespace())).unwrap();
+
+        assert!(outcome.is_success(), "{}", outcome.text);
+        assert!(lan.dir().join("site1/controller.toml").exists());
+    });
+}

@@ -340,7 +340,7 @@ fn packages_get_a_manual_page_for_each_command_and_completions() {
 fn a_new_cluster_takes_the_newest_commands_at_once_and_names_its_version() {
     inside(|| {
         let mut sites = Sites::new();
-        sites.follow(manual(INSTALLATION).split_once("## 3. The routers").expect("a heading").0);
+        sites.follow(manual(INSTALLATION).split_once("## 3. The upstream routers").expect("a heading").0);
         wait("berlin is known", || sites.read(0, &["get", "gateways"]).contains("berlin").then_some(()));
         sites.run_at(0, "dmux gateway undrain berlin");
 

@@ -13,8 +13,8 @@ use rustix::net::sockopt::{Timeout, set_socket_reuseaddr, set_socket_timeout};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
 
 use super::connection::LOCAL_PORT;
+use crate::directories::ETC;
 use crate::held_labs::{self, FoundLab, LabError};
-use crate::machine_status::ETC;
 
 /// Time for the kernel to accept or refuse a connection on the loopback interface.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

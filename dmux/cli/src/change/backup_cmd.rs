@@ -11,8 +11,8 @@ use dmux_controller::runtime;
 use dmux_kernel::file::{Access, Replacement, sync_file_system};
 
 use crate::api_client::{ApiArgs, status_error};
+use crate::directories::ETC;
 use crate::gateway_backup::GatewayBackup;
-use crate::machine_status::ETC;
 use crate::output::{print_line, print_warning};
 
 /// Maximum size of a backup, in bytes: several times that of the largest state.

@@ -225,7 +225,10 @@ async fn set(SetArgs { group, name, ipv6, policy, api }: SetArgs, creates: bool)
         ensure_served(&api, &revealed(group)).await?;
     }
     if is_new {
-        print_line(format_args!("group {group} is created; `dmux member --group {group} --server …` adds a member"))
+        let range = last_port.map(|last| format!(" with the ports up to {last}")).unwrap_or_default();
+        print_line(format_args!(
+            "group {group} is created{range}; `dmux member --group {group} --server …` adds a member"
+        ))
     } else {
         print_line(format_args!("group {group} is changed; `dmux get groups -o wide` shows it"))
     }

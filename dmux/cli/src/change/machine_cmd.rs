@@ -93,7 +93,7 @@ async fn withdraw(name: &str, group: &GroupWithPorts, api: &ChangeArgs) -> anyho
 
     let lost = Grant::Member { group };
     let kept = machine.grants.iter().filter(|text| text.parse::<Grant>().as_ref() != Ok(&lost));
-    let kept = kept.cloned().collect::<Vec<_>>().join(", ");
+    let kept = shown_grants(&kept.cloned().collect::<Vec<_>>().join(", "));
     if reply.withdrawn {
         print_line(format_args!("group {group} is withdrawn from machine {}, which stays {kept}", machine.name))?;
     } else {

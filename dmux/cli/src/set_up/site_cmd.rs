@@ -15,13 +15,15 @@ use clap::{Args, Subcommand};
 use dmux_controller::config::{ConfigBuilder, ConfigFile};
 use dmux_controller::model::Ipv4Prefix;
 use dmux_controller::registration::Authorities;
-use dmux_host_access::interface::Interface;
 use dmux_kernel::file::create_directories;
+use dmux_kernel::link::{self, index_of};
+use dmux_kernel::netlink::Netlink;
 use dmux_netdev::kernel;
 use dmux_softswitch::pipeline::MAX_PRIORITIES;
 use dmux_softswitch::ports::{Device, PortSpec, interface_mtu};
 use dmux_wire::MacAddr;
 
+use crate::directories::{ETC, STATE};
 use crate::input::read_text;
 use crate::kernel_conflicts::{conflicts, switch_mac};
 use crate::output::{print_line, print_warning};
@@ -31,9 +33,6 @@ use crate::set_up::ca_cmd::{
 
 /// Name of the configuration file.
 const FILE: &str = "controller.toml";
-/// Configuration and state directories of the Debian package, whose systemd units can write to them.
-const ETC: &str = "/etc/dmux";
-pub const STATE: &str = "/var/lib/dmux";
 /// Port on which controllers listen for each other.
 pub const CLUSTER_PORT: u16 = 51720;
 /// Loopback ports of the controller's API and of the switch's P4Runtime server.
@@ -276,14 +275,20 @@ impl Link {
             return Ok(Self { mac, mtu: MAX_MTU, is_interface: false, is_shared: false });
         }
 
-        // Opened as the switch opens it, so missing privileges are reported here.
         let name = name_of(device);
-        let of_kernel = Interface::open(name)?.mac();
+        let of_kernel = mac_of(name)?;
         let mtu = interface_mtu(name).context("its MTU cannot be read")?;
         let is_shared = args.shared_mac || kernel::is_wireless(name);
         let mac = if is_shared { of_kernel } else { switch_mac(of_kernel) };
         Ok(Self { mac, mtu: u16::try_from(mtu).unwrap_or(MAX_MTU).min(MAX_MTU), is_interface: true, is_shared })
     }
+}
+
+/// Asks by netlink, which needs no privilege.
+fn mac_of(interface: &str) -> anyhow::Result<MacAddr> {
+    let index = index_of(interface).with_context(|| format!("interface {interface}: there is no such interface"))?;
+    let link = link::Link::read(&Netlink::for_routing()?, index.cast_unsigned())?;
+    link.address.map(MacAddr).with_context(|| format!("interface {interface}: not Ethernet"))
 }
 
 /// The source of a site's certificate of the CA that certifies router providers.

@@ -46,15 +46,16 @@ pub fn until_it_carries(interface: &str, ip: impl Fn(&str) -> io::Result<String>
 /// namespace.
 #[derive(Debug)]
 pub struct NetNamespace {
-    /// A process that keeps the namespace alive.
+    /// A process that keeps the namespace alive. It reads a pipe from this process, so it exits even if this one is killed.
     keeper: Child,
 }
 
 impl NetNamespace {
     pub fn new() -> io::Result<Self> {
-        let mut sleep = Command::new("unshare");
-        sleep.args(["--net", "sleep", "infinity"]).stdin(Stdio::null()).stdout(Stdio::null());
-        let machine = Self { keeper: sleep.spawn().map_err(|e| named("unshare (util-linux)", &e))? };
+        let mut keeper = Command::new("unshare");
+        keeper.args(["--net", "cat"]).stdin(Stdio::piped()).stdout(Stdio::null());
+        let machine = Self { keeper: keeper.spawn().map_err(|e| named("unshare (util-linux)", &e))? };
+
         let own = fs::read_link("/proc/self/ns/net")?;
         let mut waited = Duration::ZERO;
         while fs::read_link(machine.namespace()).is_ok_and(|other| other == own) {

@@ -60,7 +60,8 @@ pub(crate) async fn all(cloud: &mut Cloud, report: &mut Report, demonstrates: bo
     if demonstrates {
         cloud.on("laptop").ip(&format!("route add unreachable {berlin}"))?;
     }
-    for (name, kind) in [("paris", "site"), ("oslo", "site"), ("server", "member --group 80/tcp"), ("laptop", "client")]
+    for (name, kind) in
+        [("paris", "gateway"), ("oslo", "gateway"), ("server", "member --group 80/tcp"), ("laptop", "client")]
     {
         let token = run(&mut cloud.dmux("berlin", &format!("invite {kind}")))?;
         let success = start(cloud, name, &format!("join {token}")).await?;
