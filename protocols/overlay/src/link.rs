@@ -204,6 +204,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
     fn shake_hands(&mut self, now: Duration, datagram: &[u8]) -> Option<Received<'static, Update>> {
         let Progress { answer, keys } = self.handshake.receive(now, datagram)?;
         let Some(keys) = keys else { return Some(answer.map_or(Received::Nothing, Received::Answer)) };
+        self.handshake.forget_initiation();
 
         // Silence counts from the time at which the neighbour's first keepalive is due.
         self.liveness.asked(now + self.interval);
@@ -420,6 +421,28 @@ mod tests {
 
         b.receive(suspect_from, &mut hello.clone()).unwrap();
         assert_eq!(b.verdict(suspect_from), Verdict::Dead);
+    }
+
+    #[test]
+    fn a_forged_initiation_does_not_end_a_session_whose_responder_had_also_initiated() {
+        let mut a = link(1, 1, 2, 10);
+        let mut b = link(2, 2, 1, 20);
+        let initiation = |link: &mut Link| link.poll(NOW, true, std::iter::empty()).remove(0);
+        let answer = |link: &mut Link, mut datagram: Vec<u8>| match link.receive(NOW, &mut datagram) {
+            Ok(Received::Answer(answer) | Received::Established(answer)) => answer,
+            other => panic!("{other:?}"),
+        };
+        let response = answer(&mut a, initiation(&mut b));
+        let _lost = initiation(&mut a);
+        answer(&mut a, answer(&mut b, response));
+        assert!(a.is_established());
+
+        let suspect_from = a.verdict_due(NOW).unwrap();
+        a.receive(suspect_from, &mut initiation(&mut link(2, 9, 1, 21))).unwrap();
+        assert_eq!(a.verdict(suspect_from), Verdict::Suspect);
+
+        a.receive(suspect_from, &mut initiation(&mut link(2, 2, 1, 21))).unwrap();
+        assert_eq!(a.verdict(suspect_from), Verdict::Dead);
     }
 
     #[test]

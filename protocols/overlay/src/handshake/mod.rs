@@ -216,6 +216,12 @@ impl Handshake {
         Some([self.initiated.as_ref()?.initiation.clone(), self.earlier.hello(UNKNOWN_NONCE)?])
     }
 
+    /// Gives up the own initiation, because a session has begun. Until then, any initiation is answered with the own one,
+    /// unchecked.
+    pub fn forget_initiation(&mut self) {
+        self.initiated = None;
+    }
+
     /// Handles a datagram while there is no session. `None` if it is refused.
     pub fn receive(&mut self, now: Duration, datagram: &[u8]) -> Option<Progress> {
         let (&kind, body) = datagram.split_first()?;
