@@ -48,8 +48,9 @@ impl Reload {
             file.scrapers.clone_from(&new.scrapers);
         }
 
-        // Routing can change, but not whether there is IPv6, nor the means of the announcement.
+        // Routing can change, but not the LAN's gateways, whether there is IPv6, or the means of the announcement.
         file.routing.clone_from(&new.routing);
+        file.routing.arp_gateways.clone_from(&running.routing.arp_gateways);
         if running.routing.ipv6.is_some() != new.routing.ipv6.is_some() {
             file.routing.ipv6.clone_from(&running.routing.ipv6);
         }
@@ -131,6 +132,13 @@ mod tests {
         assert_eq!(needs_restart, ["api.listen", "site.cpu_port"]);
         assert_eq!((file.api.listen.port(), file.site.cpu_port), (51710, 510));
         assert_eq!((file.authority.as_path(), file.site.next_hops["first"].mtu), (Path::new("new.crt"), 1400));
+    }
+
+    #[test]
+    fn the_gateways_of_the_lan_stay_until_a_restart() {
+        let Reload { file, needs_restart } = reload(&[("[site]", "[site]\narp_gateways = [1, 2]")]).unwrap();
+        assert_eq!(needs_restart, ["site.arp_gateways"]);
+        assert!(file.routing.arp_gateways.is_empty());
     }
 
     #[test]
