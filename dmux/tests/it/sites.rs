@@ -298,6 +298,17 @@ fn a_switch_that_shares_the_interface_s_address_repeats_nothing() {
         wait("the rule is back", || has_rule("10.0.1.1").then_some(()));
         run(dmux(), dir, &words("prefix create 192.0.2.0/24 --gateways berlin --registration 192.0.2.2"));
         wait("a new prefix has a rule", || has_rule("192.0.2.0/24").then_some(()));
+        // A part of the prefix covers its first group, but not its second.
+        for line in [
+            "prefix create 192.0.2.0/25 --gateways berlin --registration 192.0.2.3",
+            "group create 192.0.2.20:80/tcp --name first",
+            "group create 192.0.2.200:80/tcp --name second",
+        ] {
+            run(dmux(), dir, &words(line));
+        }
+        let refusal = dmux().args(words("prefix remove 192.0.2.0/24")).output().expect("dmux runs");
+        assert!(String::from_utf8_lossy(&refusal.stderr).contains("has groups, as at 192.0.2.200"), "{refusal:?}");
+        run(dmux(), dir, &words("group remove second"));
         run(dmux(), dir, &words("prefix remove 192.0.2.0/24"));
         wait("a removed prefix has no rule", || (!has_rule("192.0.2.0/24")).then_some(()));
 

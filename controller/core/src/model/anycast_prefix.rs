@@ -153,7 +153,7 @@ impl Model {
             && !self.is_for_groups(address)
         {
             self.state.prefixes.insert(prefix, removed);
-            return Err(Refusal::BadPrefix(format!("{prefix} has groups, as at {address}; delete them first")));
+            return Err(Refusal::BadPrefix(format!("{prefix} has groups, as at {address}; remove them first")));
         }
 
         self.record_change(Change::Config);

@@ -4,7 +4,8 @@
 //! prefix. Some or all gateways announce it. Each IPv4 prefix has a registration address, at which servers join its
 //! groups. A cluster may have several of IPv4, and one of IPv6. `ipv6.rs` changes the latter.
 
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::ops::Bound;
 
 use dmux_api::v1;
 use dmux_wire::GatewayId;
@@ -61,6 +62,12 @@ impl GroupsService {
                 "there is no anycast prefix {prefix}; `dmux get prefixes` shows all"
             )));
         }
+        // The state machine looks only at the prefix's first group, and must go on doing so to replay old logs alike.
+        if let Some(address) = self.store.read(|r| group_that_needs(r, prefix)) {
+            let why = format!("{prefix} has groups, as at {address}; remove them first");
+            return Err(status_of(&Refusal::BadPrefix(why)));
+        }
+
         propose(&self.store, command, self.proposal_deadline).await?;
         Ok(())
     }
@@ -97,6 +104,16 @@ impl GroupsService {
 
 fn has_prefix(model: &Model, prefix: Ipv4Prefix) -> bool {
     model.anycast_prefixes().any(|known| known.prefix == prefix)
+}
+
+/// The address of a group that is in this prefix and in no other.
+fn group_that_needs(model: &Model, prefix: Ipv4Prefix) -> Option<Ipv4Addr> {
+    let mut others: Vec<_> =
+        model.anycast_prefixes().map(|known| known.prefix).filter(|&other| other != prefix).collect();
+    others.push(model.config().dmux_prefix);
+
+    let mut addresses = model.groups_from(Bound::Unbounded).map(|group| *group.address.address.ip());
+    addresses.find(|&address| prefix.contains(address) && !others.iter().any(|other| other.contains(address)))
 }
 
 /// A router of this cluster with an address in the prefix. Routers that are imported from other operators' clusters do
