@@ -1,5 +1,7 @@
 //! docs/guide/start.md and the guides that follow it, and each kind of machine that joins.
 
+use std::net::UdpSocket;
+
 use crate::support::cloud::{Network, UP, timed};
 use crate::support::namespace::{inside, ip};
 use crate::support::{DMUX, Process, manual, wait};
@@ -138,6 +140,11 @@ fn a_group_has_a_range_of_ports_and_filters() {
             "server",
             &format!("join {} -- --direct", net.run("berlin", "invite member --group 5000-5009/udp --group 53/udp")),
         );
+        net.shows("server", "status", "start the server, and let it listen on 198.51.100.3:53");
+        let on_all_addresses = net.cloud.on("server").run(|| UdpSocket::bind("0.0.0.0:53")).unwrap().unwrap();
+        net.shows("server", "status", "the server of 53/udp listens on all addresses");
+        drop(on_all_addresses);
+
         for port in [5000, 5007, 53] {
             net.serve("server", &format!("198.51.100.3:{port}"));
             assert_eq!(net.reaches("stranger", &format!("203.0.113.1:{port}")), "203.0.113.4");

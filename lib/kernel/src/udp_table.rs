@@ -7,8 +7,20 @@ const SOCKET_TABLES: [&str; 2] = ["/proc/thread-self/net/udp", "/proc/thread-sel
 
 /// Whether a socket of this host receives the datagrams from port `own` to `program`.
 pub fn is_listed(program: SocketAddr, own: u16) -> bool {
-    let mut tables = SOCKET_TABLES.iter().filter_map(|path| std::fs::read_to_string(path).ok());
-    tables.any(|table| table.lines().filter_map(endpoints).any(|socket| receives(socket, program, own)))
+    sockets().into_iter().any(|socket| receives(socket, program, own))
+}
+
+/// Whether datagrams to `program` are received, but only by sockets that are bound to all addresses.
+pub fn has_only_wildcard_listeners(program: SocketAddr) -> bool {
+    const ANY_CLIENT: u16 = 0;
+    let listeners: Vec<_> = sockets().into_iter().filter(|&socket| receives(socket, program, ANY_CLIENT)).collect();
+    !listeners.is_empty() && listeners.iter().all(|(local, _)| local.ip().is_unspecified())
+}
+
+/// The local and the remote endpoint of each socket.
+fn sockets() -> Vec<(SocketAddr, SocketAddr)> {
+    let tables = SOCKET_TABLES.map(|path| std::fs::read_to_string(path).unwrap_or_default());
+    tables.iter().flat_map(|table| table.lines()).filter_map(endpoints).collect()
 }
 
 fn receives((local, remote): (SocketAddr, SocketAddr), program: SocketAddr, own: u16) -> bool {
@@ -57,6 +69,14 @@ mod tests {
         assert!(is_listed(address, 1000) && !is_listed(address, 1001));
         drop(program);
         assert!(!is_listed(address, 1000));
+    }
+
+    #[test]
+    fn a_socket_on_all_addresses_is_told_from_one_on_a_single_address() {
+        let at = |socket: &UdpSocket| SocketAddr::from(([127, 41, 9, 3], socket.local_addr().unwrap().port()));
+        assert!(has_only_wildcard_listeners(at(&UdpSocket::bind("0.0.0.0:0").unwrap())));
+        assert!(!has_only_wildcard_listeners(at(&UdpSocket::bind("127.41.9.3:0").unwrap())));
+        assert!(!has_only_wildcard_listeners(at(&UdpSocket::bind("127.41.9.4:0").unwrap())));
     }
 
     #[test]

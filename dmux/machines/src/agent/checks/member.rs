@@ -21,6 +21,7 @@ use dmux_host_member::check::{Check as HealthCheck, Exchange};
 use dmux_host_member::daemon::{MemberStatus, MembershipStatus, memberships};
 use dmux_host_member::health::FailureKind;
 use dmux_host_member::probe::Probe;
+use dmux_kernel::udp_table;
 use dmux_netdev::kernel;
 use dmux_wire::DMUX_PORT;
 use dmux_wire::internal::twin;
@@ -123,7 +124,9 @@ pub(super) async fn check(
     // nothing, because a direct member has that address itself.
     let is_public = *group.address.ip() == public_group_address(network.prefix);
     if !is_public || entrances.is_empty() {
-        return vec![Check::works(format!("the server is a member of {group}"))];
+        let mut checks = vec![Check::works(format!("the server is a member of {group}"))];
+        checks.extend(may_respond_from_wrong_address(member));
+        return checks;
     }
 
     let visits = join_all(entrances.iter().map(|entrance| visit(member, entrance, &statuses))).await;
@@ -178,6 +181,7 @@ pub(super) async fn check(
     }
     checks.extend(notes);
     checks.extend(lacks_ipv6(member, network).await);
+    checks.extend(may_respond_from_wrong_address(member));
     checks
 }
 
@@ -233,6 +237,9 @@ async fn no_membership(member: &Member, status: Option<MemberStatus>) -> Check {
                 // The gateway's checks may have begun before the firewall had dmux's rules.
                 failing(&why, "mend the server or its --check, and let its firewall pass the port")
                     .waiting_for(format!("the server of {port} to pass its checks"), SETTLES_WITHIN)
+            } else if is_direct_udp(member) {
+                let address = SocketAddrV4::new(*member.group.address.ip(), member.server.port());
+                failing(&why, &format!("start the server, and let it listen on {address}"))
             } else if listens(Ipv4Addr::LOCALHOST).await {
                 failing("the server listens only on 127.0.0.1", "let it listen on all addresses (0.0.0.0)")
             } else {
@@ -355,6 +362,23 @@ async fn ask(entrance: &Entrance, at: u16, group: GroupAddress, within: Duration
         }
     }
     None
+}
+
+fn is_direct_udp(member: &Member) -> bool {
+    member.settings.is_direct && member.group.transport == Transport::Udp
+}
+
+/// A direct member must respond from the group's address. For a UDP socket on all addresses, the kernel chooses the
+/// machine's own, unless the server names the source of each response. The kernel does not show whether it does.
+fn may_respond_from_wrong_address(member: &Member) -> Option<Check> {
+    let address = SocketAddrV4::new(*member.group.address.ip(), member.server.port());
+    if !is_direct_udp(member) || !udp_table::has_only_wildcard_listeners(address.into()) {
+        return None;
+    }
+
+    let port = port_of(member.group);
+    let text = format!("the server of {port} listens on all addresses, so its responses may have the wrong source");
+    Some(Check::new(State::Note, text, format!("if visitors get none, let it listen on {address}")))
 }
 
 /// A direct member gets the packets of IPv6 visitors unchanged, so its server must listen on IPv6, too.
