@@ -131,6 +131,8 @@ fn a_site_made_by_hand_serves_machines_behind_both_kinds_of_nat() {
         assert_eq!(net.reaches("laptop", "198.51.100.21:7"), "203.0.113.3");
         net.reaches("laptop", GROUP);
         net.shows("laptop", PING, "1 answered");
+
+        assert!(net.run("berlin", "down").contains("switch and controller are configured by hand"));
     });
 }
 

@@ -9,6 +9,7 @@ use super::patience::patiently;
 use super::preconditions::{require_machine, require_root};
 use crate::agent::control::RunningAgent;
 use crate::files::{Files, delete};
+use crate::settings::Subject;
 use crate::units;
 
 /// Runs `dmux down`.
@@ -16,7 +17,21 @@ pub(crate) async fn down(files: &Files) -> anyhow::Result<()> {
     require_machine(files)?;
     require_root()?;
     stop(files).await?;
+
+    if is_configured_by_hand(files) {
+        return print_line(
+            "the agent is stopped, and `dmux up` starts it again. This gateway's switch and controller are configured by \
+             hand, so they are left as they are",
+        );
+    }
     print_line("dmux is stopped on this machine. Its keys and data stay, and `dmux up` starts it again")
+}
+
+/// Whether the machine is a gateway whose controller is not one of `dmux up`.
+fn is_configured_by_hand(files: &Files) -> bool {
+    let lacks_controller =
+        files.settings().is_ok_and(|settings| !settings.arguments.contains_key(&Subject::Controller));
+    lacks_controller && files.configuration().exists()
 }
 
 /// Stops the daemons, and undoes their changes of the kernel.
