@@ -136,7 +136,7 @@ impl fmt::Display for Reason {
                 write!(f, "it is closer by {:.3} ms, which is too little for a change of the chosen one", ms(by))
             }
             Self::Unmeasured => f.write_str("its distance is not known"),
-            Self::AsFar => f.write_str("it is at the same distance as the chosen one, which registered first"),
+            Self::AsFar => f.write_str("it is no closer than the chosen one"),
             Self::OtherBucket { bucket } => write!(f, "bucket {bucket} of the set belongs to another router"),
             Self::KeptByDraining => {
                 f.write_str("it gets the new clients of the bucket, but this one stays at the draining router")

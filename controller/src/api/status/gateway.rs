@@ -56,7 +56,7 @@ const SWITCH_DEADLINE: Duration = Duration::from_millis(300);
 /// Maximum number of protocols in [`GatewayStatus::unknown_protocols`].
 const MAX_UNKNOWN_PROTOCOLS: usize = 3;
 const RENEW_CERTIFICATE: &str = "`dmux ca renew --ca DIR --cert FILE` for it or its provider; on a machine that has joined, see \
-                                 `journalctl -u dmux-agent`";
+                                 `sudo journalctl -u dmux-agent`";
 
 /// Which checks a controller makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

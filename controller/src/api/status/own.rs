@@ -339,7 +339,11 @@ impl OwnChecks<'_> {
             if is_recent(faults.last_stall_ms) {
                 let times = counted(faults.stalls, "time");
                 let cause = format!("port {port} received nothing although frames arrived, and was reopened {times}");
-                self.warn(Kind::Port, &cause, "if it recurs, read `journalctl -u dmux-switch`, and upgrade the kernel");
+                self.warn(
+                    Kind::Port,
+                    &cause,
+                    "if it recurs, read `sudo journalctl -u dmux-switch`, and upgrade the kernel",
+                );
             }
             if is_recent(faults.last_unusable_ms) {
                 let packets = counted(faults.unusable, "packet");
@@ -347,7 +351,7 @@ impl OwnChecks<'_> {
                     Kind::Port,
                     &format!("port {port} has dropped {packets} with an offload that it cannot undo"),
                     "before Linux 6.2, run `ethtool -K INTERFACE tx-udp-segmentation off` for senders on its machine; \
-                     `journalctl -u dmux-switch` has other reasons",
+                     `sudo journalctl -u dmux-switch` has other reasons",
                 );
             }
         }
@@ -406,7 +410,7 @@ impl OwnChecks<'_> {
             .as_ref()
             .map(|(at, report)| (at.elapsed(), report.problems.clone()));
         let Some((age, problems)) = last.filter(|(age, _)| *age < AGENT_SILENCE) else {
-            let remedy = "`dmux up` there starts it; see `journalctl -u dmux-agent`";
+            let remedy = "`dmux up` there starts it; see `sudo journalctl -u dmux-agent`";
             self.add(outage, Kind::Agent, "its agent does not report", remedy);
             return Some(AgentState::Failing);
         };

@@ -79,7 +79,7 @@ impl Connection<'_> {
         if self.site_in_use != Some(own) {
             let check = Check::failing(
                 "this machine's switch does not forward",
-                "see `dmux status`, and `journalctl -u dmux-switch`",
+                "see `dmux status`, and `sudo journalctl -u dmux-switch`",
             );
             return Some(check.waiting_for("the switch to forward", PATIENCE));
         }
@@ -117,7 +117,7 @@ impl Connection<'_> {
 
 fn missing_controller() -> Check {
     let remedy =
-        format!("see `journalctl -u dmux-controller`, and let firewalls pass {} to all gateways", open_ports());
+        format!("see `sudo journalctl -u dmux-controller`, and let firewalls pass {} to all gateways", open_ports());
     let check = Check::failing("this machine's controller does not run, or is not in the cluster", remedy);
     check.waiting_for("the controller to start and to enter the cluster", PATIENCE)
 }

@@ -52,7 +52,7 @@ impl StartArgs {
     }
 
     pub(super) fn agent(&self) -> anyhow::Result<RunningAgent> {
-        RunningAgent::find(&self.files).context("its agent does not run; see `journalctl -u dmux-agent`")
+        RunningAgent::find(&self.files).context("its agent does not run; see `sudo journalctl -u dmux-agent`")
     }
 
     /// Has the agent read the files that this command has changed.

@@ -87,7 +87,7 @@ impl StartArgs {
             return vec![check_of_earlier_agent(&status)];
         }
         let Some(mut checks) = status.checks else {
-            let check = Check::failing("the agent's checks do not finish", "see `journalctl -u dmux-agent`");
+            let check = Check::failing("the agent's checks do not finish", "see `sudo journalctl -u dmux-agent`");
             return vec![check.waiting_for("the agent's checks", PATIENCE)];
         };
 

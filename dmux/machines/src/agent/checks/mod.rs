@@ -191,6 +191,6 @@ async fn check_daemon(daemon: &Daemon, plan: &Plan, entrances: &[Entrance]) -> (
 
 /// The result for a daemon that does not answer at its socket.
 fn not_running(daemon: &str) -> Check {
-    Check::failing(format!("{daemon} does not run"), "the agent's log has the reason (`journalctl -u dmux-agent`)")
+    Check::failing(format!("{daemon} does not run"), "the agent's log has the reason (`sudo journalctl -u dmux-agent`)")
         .waiting_for(format!("{daemon} to start"), PATIENCE)
 }
