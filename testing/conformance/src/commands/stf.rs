@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use comfy_table::{Table, presets};
 use dmux_conformance::program::{Compiler, Program, on_path};
 use dmux_conformance::stf::expect::hex;
@@ -94,7 +94,7 @@ impl Totals {
 }
 
 /// Runs the tests and prints the table; true if the embedded switch passes all tests that BMv2 passes (or all, without
-/// BMv2).
+/// BMv2). It is an error if no test runs.
 pub async fn run(options: &Options) -> Result<bool> {
     let bmv2 = options.bmv2.path()?.map(Kind::Bmv2);
     let tests = find(&options.tests, options.only.as_deref())?;
@@ -136,6 +136,7 @@ pub async fn run(options: &Options) -> Result<bool> {
 
     println!("{table}\n");
     let Totals { run, ours, bmv2: theirs, both } = totals;
+    ensure!(run > 0, "no test has run: check the paths and --only, and that each test has a program for v1model");
     if bmv2.is_some() {
         println!("{run} tests: BMv2 passes {theirs}, dmux passes {ours}, {both} of those that BMv2 passes");
         Ok(both == theirs)
