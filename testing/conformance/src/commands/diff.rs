@@ -7,7 +7,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use dmux_conformance::diff::{Case, Peer, Report, compare_with};
 use dmux_conformance::generate::Coverage;
 use dmux_conformance::program::{Program, on_path};
@@ -41,7 +41,7 @@ pub struct Options {
     missing: bool,
 }
 
-/// Runs the harness; true if nothing differs.
+/// Runs the harness; true if nothing differs. It is an error if there is no case to run.
 pub async fn run(options: &Options) -> Result<bool> {
     let other = options.against.as_deref().map(Program::load).transpose()?;
     let bmv2 = options.bmv2.clone().or_else(|| on_path("simple_switch_grpc"));
@@ -50,6 +50,8 @@ pub async fn run(options: &Options) -> Result<bool> {
         None => Peer::Bmv2(bmv2.as_deref().context("simple_switch_grpc is not on PATH: give its path with --bmv2")?),
     };
     let programs = load_programs(options)?;
+    let cases = programs.len() as u64 * options.rounds;
+    ensure!(cases > 0, "there is no case to run: check the paths, --only and --rounds");
 
     let mut totals = Totals::default();
     for program in &programs {
@@ -76,9 +78,8 @@ pub async fn run(options: &Options) -> Result<bool> {
 
     let Totals { failed, stopped, entries, frames_in, frames_out } = totals;
     println!(
-        "\n{} programs, {entries} entries, {frames_in} frames in, {frames_out} out: {failed} cases of {} differ; BMv2 stopped in {stopped}",
-        programs.len(),
-        programs.len() as u64 * options.rounds
+        "\n{} programs, {entries} entries, {frames_in} frames in, {frames_out} out: {failed} cases of {cases} differ; BMv2 stopped in {stopped}",
+        programs.len()
     );
     Ok(failed == 0)
 }

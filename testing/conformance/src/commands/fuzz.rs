@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use dmux_conformance::fuzz::{Finding, Until, json, packets, rounds};
 use dmux_conformance::program::Program;
 use dmux_conformance::seeded_rng::SeededRng;
@@ -43,12 +43,13 @@ pub struct Options {
     keep: PathBuf,
 }
 
-/// Runs a fuzzer; true if it found nothing.
+/// Runs a fuzzer; true if it found nothing. It is an error if there is no program to fuzz.
 pub fn run(options: &Options) -> Result<bool> {
     let mut programs = Vec::new();
     for path in &options.programs {
         programs.extend(Program::load_all(path)?);
     }
+    ensure!(!programs.is_empty(), "there is no program to fuzz: give a directory with `.json` files from p4c");
 
     let until = if options.once { Until::Rounds(1) } else { Until::Elapsed(Duration::from_secs(options.seconds)) };
     let rng = SeededRng::new(options.seed);
@@ -93,5 +94,7 @@ fn subjects(programs: &[Program]) -> Result<Vec<packets::Subject>> {
             subjects.extend(packets::Subject::new(&program.name, &program.json, program.tree()?));
         }
     }
+
+    ensure!(!subjects.is_empty(), "the packet fuzzer can use none of these programs: give one that the switch loads");
     Ok(subjects)
 }

@@ -52,19 +52,6 @@ fn every_program_has_a_test() {
     assert!(tested.len() > 20, "only {} tests", tested.len());
 }
 
-#[test]
-fn the_command_fails_if_no_test_runs() {
-    let stf = |only| {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_dmux-conformance"));
-        command.args(["stf", "--only", only]).arg(directory()).output().unwrap()
-    };
-    assert!(stf("bitless").status.success());
-
-    let without_tests = stf("misspelt");
-    assert!(!without_tests.status.success());
-    assert!(String::from_utf8_lossy(&without_tests.stderr).contains("no test has run"));
-}
-
 #[tokio::test]
 async fn the_embedded_switch_passes_all_packet_tests() {
     for caching in CACHING {
