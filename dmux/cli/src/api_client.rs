@@ -43,8 +43,8 @@ use crate::set_up::ca_cmd::{CA_CERTIFICATE_FILE, OPERATOR_CERTIFICATE_FILE, OPER
 const DEFAULT_API: &str = "127.0.0.1";
 /// Timeout of `apply` and `export`, which take longer for more settings, of entries, of `peer accept`, and of a machine's removal.
 const LONG_DEADLINE: Duration = Duration::from_secs(600);
-/// Timeout of `switch sync` and `switch validate`. A controller waits up to 32 s for another gateway's readings.
-const SWITCH_READ_DEADLINE: Duration = Duration::from_secs(36);
+/// Timeout of `switch sync` and `switch validate`. A controller waits up to 56 s for another gateway's readings.
+const SWITCH_READ_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Maximum size of a message. Controllers of earlier releases do not stream long answers.
 const MAX_MESSAGE: usize = 256 << 20;

@@ -4,7 +4,7 @@
 //! The real switch runs behind a server that injects random faults until they are turned off. `DMUX_SEED=n` repeats a
 //! run.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -16,20 +16,27 @@ use dmux_p4rt::p4::v1::p4_runtime_client::P4RuntimeClient;
 use dmux_p4rt::p4::v1::p4_runtime_server::{P4Runtime, P4RuntimeServer};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use tokio::runtime::Runtime;
 use tokio_stream::{Stream, StreamExt};
+use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::support::{DMUX, Gateway, run_at, wait};
+use crate::support::{DMUX, Gateway, refused, wait};
 
 /// On average one call in this number has a fault.
 const SPOILT: u32 = 3;
 const CLAIMS: u32 = 12;
+/// Delay of each read of a slow switch. Each table is read alone, so the whole switch takes seconds.
+const READ_DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 struct Mood {
     honest: AtomicBool,
     spoilt: AtomicU32,
+    /// Every write is reported as done, but not passed on.
+    forgets_writes: AtomicBool,
+    delays_reads: AtomicBool,
 }
 
 struct Liar {
@@ -55,6 +62,10 @@ impl Liar {
 #[tonic::async_trait]
 impl P4Runtime for Liar {
     async fn write(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteResponse>, Status> {
+        if self.mood.forgets_writes.load(Ordering::Relaxed) {
+            return Ok(Response::new(v1::WriteResponse {}));
+        }
+
         let mut switch = self.switch.clone();
         match self.spoils(5) {
             // Refuses the call.
@@ -85,6 +96,10 @@ impl P4Runtime for Liar {
     type ReadStream = Streaming<v1::ReadResponse>;
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
+        if self.mood.delays_reads.load(Ordering::Relaxed) {
+            tokio::time::sleep(READ_DELAY).await;
+        }
+
         match self.spoils(2) {
             Some(0) => Err(Status::unavailable("not now")),
             // Returns no entries, by reading a table that does not exist.
@@ -129,12 +144,9 @@ impl P4Runtime for Liar {
     }
 }
 
-#[test]
-#[ignore = "check"]
-fn a_switch_that_refuses_delays_forgets_and_lies_ends_as_planned() {
-    let seed = std::env::var("DMUX_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(rand::random::<u64>);
-    println!("seed {seed}");
-    let runtime = tokio::runtime::Runtime::new().unwrap();
+/// Starts a gateway with an access link and a metanet. Its controller reaches the switch through a server whose
+/// behaviour the returned value sets; at first it is honest.
+fn start_behind_liar(runtime: &Runtime, seed: u64) -> (Gateway, Arc<Mood>) {
     let mood = Arc::<Mood>::default();
     mood.honest.store(true, Ordering::Relaxed);
     let before = |switch: SocketAddr| -> SocketAddr {
@@ -142,28 +154,42 @@ fn a_switch_that_refuses_delays_forgets_and_lies_ends_as_planned() {
         let channel = Endpoint::from_shared(format!("http://{switch}")).unwrap().connect_lazy();
         let switch = P4RuntimeClient::new(channel).max_decoding_message_size(usize::MAX);
         let liar = Liar { switch, mood: mood.clone(), random: Mutex::new(StdRng::seed_from_u64(seed)) };
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        listener.set_nonblocking(true).unwrap();
-        let incoming =
-            tokio_stream::wrappers::TcpListenerStream::new(tokio::net::TcpListener::from_std(listener).unwrap());
+
+        // With Nagle's algorithm, each answer would wait for a delayed acknowledgement.
+        let incoming = TcpIncoming::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap().with_nodelay(Some(true));
+        let address = incoming.local_addr().unwrap();
         let server = P4RuntimeServer::new(liar).max_decoding_message_size(usize::MAX);
         runtime.spawn(Server::builder().add_service(server).serve_with_incoming(incoming));
         address
     };
+
     let gateway = Gateway::start_access_behind(&before);
+    gateway.run("access-link put --gateway 1 --name lan --capacity 100M");
+    gateway.run("metanet create --protocol 41 --name video --admit-up-to 10M");
+    (gateway, mood)
+}
+
+/// The command that claims a metalink for the host with this number.
+fn claim(host: u32) -> String {
+    let mac = format!("02:00:00:00:01:{host:02x}");
+    format!("metalink claim --gateway 1 --link lan --port 1 --mac {mac} --protocol 41 --rate 1M --lease long")
+}
+
+#[test]
+#[ignore = "check"]
+fn a_switch_that_refuses_delays_forgets_and_lies_ends_as_planned() {
+    let seed = std::env::var("DMUX_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(rand::random::<u64>);
+    println!("seed {seed}");
+    let runtime = Runtime::new().unwrap();
+    let (gateway, mood) = start_behind_liar(&runtime, seed);
     let api = gateway.api.address().to_string();
-    let does = |line: &str| run_at(&api, line);
-    does("access-link put --gateway 1 --name lan --capacity 100M");
-    does("metanet create --protocol 41 --name video --admit-up-to 10M");
+
     mood.honest.store(false, Ordering::Relaxed);
     let claims: Vec<_> = (1..=CLAIMS)
-        .map(|n| {
-            let claim = format!(
-                "metalink claim --gateway 1 --link lan --port 1 --mac 02:00:00:00:01:{n:02x} --protocol 41 --rate 1M --lease long --api {api}"
-            );
+        .map(|host| {
             let mut dmux = Command::new(DMUX);
-            dmux.args(claim.split_whitespace()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+            dmux.args(claim(host).split_whitespace()).args(["--api", &api]);
+            dmux.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
         })
         .collect();
     // Claims that the switch does not accept in time are rolled back, and their commands fail.
@@ -171,6 +197,7 @@ fn a_switch_that_refuses_delays_forgets_and_lies_ends_as_planned() {
     let spoilt = mood.spoilt.load(Ordering::Relaxed);
     println!("{spoilt} calls were spoilt");
     assert!(spoilt > 0);
+
     mood.honest.store(true, Ordering::Relaxed);
     wait("the switch is as planned", || {
         let synced = ["switch", "sync", "--api", &api];
@@ -178,5 +205,21 @@ fn a_switch_that_refuses_delays_forgets_and_lies_ends_as_planned() {
         output.status.success().then_some(())
     });
     gateway.api.synced();
-    assert!(does("switch validate").contains("matches the plan"));
+    assert!(gateway.run("switch validate").contains("matches the plan"));
+}
+
+#[test]
+fn one_sync_corrects_a_switch_that_is_slow_to_read() {
+    let runtime = Runtime::new().unwrap();
+    let (gateway, mood) = start_behind_liar(&runtime, 0);
+    let api = gateway.api.address().to_string();
+    gateway.api.synced();
+
+    mood.forgets_writes.store(true, Ordering::Relaxed);
+    gateway.run(&claim(1));
+    refused(&["switch", "validate", "--api", &api], &["differs from the plan"]);
+
+    mood.forgets_writes.store(false, Ordering::Relaxed);
+    mood.delays_reads.store(true, Ordering::Relaxed);
+    assert!(gateway.run("switch sync").contains("matches the plan"));
 }

@@ -61,6 +61,8 @@ enum PendingAction {
 struct PendingReadBack {
     /// The switch is believed to be in sync, so its contents are known and changes can be written meanwhile.
     is_verification: bool,
+    /// It is the audit that [`Reconciler::audit_now`] asked for.
+    is_requested: bool,
     /// Keys written since the read-back began. The answer may have their old or new state, so it is ignored for them.
     written_meanwhile: BTreeSet<Key>,
     /// A write failed unexpectedly after the read-back began, and the answer may be older than that write.
@@ -101,6 +103,8 @@ pub struct Reconciler {
     /// The time of the connect, until the first synchronisation after it is complete.
     connected_at: Option<Duration>,
     next_audit: Duration,
+    /// An audit is to begin at once. A read-back that is under way does not count: it may be older than the request.
+    is_audit_requested: bool,
     /// Number of completed synchronisations after a connect.
     resyncs: u64,
     /// Duration of the last of them.
@@ -130,6 +134,7 @@ impl Reconciler {
             unexpected_rounds: 0,
             connected_at: None,
             next_audit: Duration::ZERO,
+            is_audit_requested: false,
             resyncs: 0,
             last_resync: None,
             why_disconnected: "not connected yet".into(),
@@ -165,12 +170,21 @@ impl Reconciler {
         matches!(self.pending_action, Some(PendingAction::Read(_)))
     }
 
-    /// Requests an immediate audit, and a retry of the refused updates.
+    /// Requests an immediate audit, and a retry of all that has failed. What the audit finds is written without a
+    /// back-off.
     pub fn audit_now(&mut self) {
-        self.next_audit = Duration::ZERO;
-        for failure in self.failures.values_mut() {
+        self.is_audit_requested = true;
+        for failure in self.failures.values_mut().chain(&mut self.step_failure) {
             failure.retry_at = Duration::ZERO;
         }
+    }
+
+    /// Whether the audit of [`Reconciler::audit_now`] has still to read the switch, or updates wait to be written.
+    /// Updates that the switch has refused do not count.
+    pub fn has_corrections_pending(&self) -> bool {
+        let is_auditing = matches!(&self.pending_action, Some(PendingAction::Read(pending)) if pending.is_requested);
+        let is_writing = self.pending_write.is_some() || !self.queue.is_empty();
+        self.is_audit_requested || is_auditing || is_writing
     }
 
     /// Records a change of the plan.
@@ -232,10 +246,11 @@ impl Reconciler {
         }
 
         self.fully_programmed = true;
-        if self.needs_verification || now >= self.next_audit {
+        if self.needs_verification || self.is_audit_requested || now >= self.next_audit {
+            let is_requested = std::mem::take(&mut self.is_audit_requested);
+            let read_back = PendingReadBack { is_verification: true, is_requested, ..PendingReadBack::default() };
             self.state = State::Verifying;
-            return self
-                .begin(PendingAction::Read(PendingReadBack { is_verification: true, ..PendingReadBack::default() }));
+            return self.begin(PendingAction::Read(read_back));
         }
 
         self.state = if self.failures.is_empty() { State::Synced } else { State::Refused };

@@ -23,15 +23,20 @@ use crate::switch::io;
 
 /// Maximum number of differences in an answer.
 const MAX_NAMED: usize = 1000;
-/// Time after which a correction begins no further check, and reports what still differs.
-const CORRECT_WITHIN: Duration = Duration::from_secs(4);
+/// Time after which a correction begins no further attempt, and reports what still differs.
+const RETRY_WITHIN: Duration = Duration::from_secs(4);
 /// Deadline for one reading of a switch, whose CPUs may be starved.
 const READ_WITHIN: Duration = Duration::from_secs(12);
-/// Deadline for another gateway's answer. Its last check may begin just before [`CORRECT_WITHIN`], and reads the switch
-/// twice; the rest is for the way there and back. The command's `SWITCH_READ_DEADLINE` must be longer.
-const PEER_DEADLINE: Duration = CORRECT_WITHIN.saturating_add(READ_WITHIN).saturating_mul(2);
-/// Interval between checks of a switch that is being corrected.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The longest wait for the actor's audit. It may have to finish a reading first, then reads again, and writes.
+const AUDIT_WITHIN: Duration = READ_WITHIN.saturating_mul(2);
+/// Deadline for another gateway's answer. Its last attempt may begin just before [`RETRY_WITHIN`], and consists of an
+/// audit and two readings; 4 s are for the way there and back. The command's `SWITCH_READ_DEADLINE` must be longer.
+const PEER_DEADLINE: Duration =
+    Duration::from_secs(RETRY_WITHIN.as_secs() + AUDIT_WITHIN.as_secs() + 2 * READ_WITHIN.as_secs() + 4);
+/// Pause between two attempts of a correction.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Interval at which the actor is asked whether its audit has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Entries that differ, each with its text.
 type Found = Vec<(Difference, String)>;
@@ -61,7 +66,8 @@ impl DmuxService {
         Ok(Response::new(self.differences_message(self.own_differences().await?)))
     }
 
-    /// Reads a switch, and has the actor write what differs, until nothing does or the time is up. Returns what still
+    /// Has the actor write what differs in a switch, and checks the result, until nothing differs or the time is up.
+    /// There is always one whole attempt, because reading a slow switch may take all the time. Returns what still
     /// differs.
     pub(crate) async fn correct_switch(&self, name: v1::SwitchName) -> Result<Response<v1::Differences>, Status> {
         let id = if name.gateway == 0 { self.config.gateway.id.into() } else { name.gateway };
@@ -73,13 +79,44 @@ impl DmuxService {
 
         let began = Instant::now();
         loop {
+            self.audit_switch().await?;
             let differences = self.own_differences().await?;
-            if differences.is_empty() || began.elapsed() > CORRECT_WITHIN - RECHECK_INTERVAL {
+            if differences.is_empty() || began.elapsed() + RETRY_PAUSE > RETRY_WITHIN {
                 return Ok(Response::new(self.differences_message(differences)));
             }
-            self.inputs.send(Input::Reconcile).await.map_err(|_| backend::stopping())?;
-            tokio::time::sleep(RECHECK_INTERVAL).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Has the actor read the switch and write what differs. Waits for that, at most for [`AUDIT_WITHIN`].
+    async fn audit_switch(&self) -> Result<(), Status> {
+        self.inputs.send(Input::Reconcile).await.map_err(|_| backend::stopping())?;
+
+        let began = Instant::now();
+        while began.elapsed() < AUDIT_WITHIN {
+            // No audit ends without a session.
+            self.connected_session()?;
+            if !self.inspect(|inside| inside.reconciler.has_corrections_pending()).await? {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn connected_session(&self) -> Result<Session, Status> {
+        self.session().ok_or_else(|| {
+            let why = self.snapshot.borrow().switch.detail.clone();
+            Status::unavailable(format!("the switch is not connected: {why}"))
+        })
+    }
+
+    /// Lets the actor run `question` on its own state.
+    async fn inspect<T: Send + 'static>(
+        &self,
+        question: impl FnOnce(ActorView<'_>) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        backend::ask_actor(&self.inputs, |answer| Input::Inspect(Inspection::new(question, answer))).await
     }
 
     fn differences_message(&self, found: Found) -> v1::Differences {
@@ -95,10 +132,7 @@ impl DmuxService {
     /// The differences that two readings in a row show. An entry that is planned during a reading appears as a
     /// difference in that one only.
     async fn own_differences(&self) -> Result<Found, Status> {
-        let session = self.session().ok_or_else(|| {
-            let why = self.snapshot.borrow().switch.detail.clone();
-            Status::unavailable(format!("the switch is not connected: {why}"))
-        })?;
+        let session = self.connected_session()?;
         let found = self.compare(&session).await?;
         if found.is_empty() {
             return Ok(found);
@@ -117,8 +151,6 @@ impl DmuxService {
             Err(_) => return Err(Status::deadline_exceeded(format!("the switch was not read within {READ_WITHIN:?}"))),
         };
 
-        // The actor runs this closure on its own state.
-        let compare = move |inside: ActorView<'_>| inside.reconciler.compare(inside.planner.plan(), read);
-        backend::ask_actor(&self.inputs, |answer| Input::Inspect(Inspection::new(compare, answer))).await
+        self.inspect(move |inside| inside.reconciler.compare(inside.planner.plan(), read)).await
     }
 }

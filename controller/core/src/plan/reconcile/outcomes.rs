@@ -154,10 +154,14 @@ impl Reconciler {
         let differing = self.items_to_write(plan);
         let is_synced = pending.is_verification && differing.is_empty();
         self.forget_resolved_failures(&differing);
-        self.queue_differences(now, differing, pending.is_verification);
 
-        // What is written after any other read-back has to be verified by a further one.
-        self.needs_verification = !pending.is_verification;
+        // A switch may lose an item again and again, so the reconciler's own checks back off. An operator is waiting
+        // for a requested one.
+        let backs_off = pending.is_verification && !pending.is_requested;
+        self.queue_differences(now, differing, backs_off);
+
+        // Items with a back-off ask for their verification when the switch accepts them.
+        self.needs_verification = !backs_off && !is_synced;
         self.next_audit = now + self.options.audit_every;
         if is_synced {
             self.on_synced(now);
@@ -187,8 +191,8 @@ impl Reconciler {
         self.failures.retain(|item, _| still_differing.contains(item) && !matches!(item, Item::Foreign(_)));
     }
 
-    /// Fills the queue with the differences that a read-back has found.
-    fn queue_differences(&mut self, now: Duration, differing: BTreeSet<(Phase, Item)>, is_verification: bool) {
+    /// Fills the queue with the differences that a read-back has found. With `backs_off`, the unexpected ones wait.
+    fn queue_differences(&mut self, now: Duration, differing: BTreeSet<(Phase, Item)>, backs_off: bool) {
         let mut due = Vec::new();
         let mut unexpected = Vec::new();
         for (phase, item) in differing {
@@ -200,7 +204,7 @@ impl Reconciler {
                 due.push((phase, item));
             } else if self.failures.contains_key(&item) {
                 // The item waits for its retry.
-            } else if is_verification {
+            } else if backs_off {
                 unexpected.push(item);
             } else {
                 due.push((phase, item));

@@ -184,6 +184,60 @@ fn an_audit_corrects_changes_by_other_clients() {
 }
 
 #[test]
+fn a_requested_audit_is_pending_until_it_has_written_what_differs() {
+    let plan = whole(&log());
+    let mut rig = Rig::connected(&plan);
+    rig.run(&plan);
+    rig.switch.entries.remove(&entries::router_key(RouterIndex(1)));
+    assert!(!rig.reconciler.has_corrections_pending());
+
+    rig.reconciler.audit_now();
+    assert!(rig.reconciler.has_corrections_pending());
+    while rig.reconciler.has_corrections_pending() {
+        let action = rig.reconciler.next_action(rig.now, &plan);
+        assert!(rig.reconciler.has_corrections_pending(), "during {action:?}");
+        let event = rig.switch.perform(&action);
+        rig.reconciler.handle(rig.now, &plan, event);
+    }
+    assert!(rig.switch.holds(&plan));
+
+    rig.run(&plan);
+    assert_eq!(rig.state(), State::Synced);
+}
+
+#[test]
+fn a_request_during_an_audit_gets_an_audit_of_its_own() {
+    let plan = whole(&log());
+    let mut rig = Rig::connected(&plan);
+    rig.run(&plan);
+    rig.slow_reads = true;
+    rig.reconciler.audit_now();
+    rig.run(&plan);
+
+    // The answer that is on its way still has this entry.
+    rig.switch.entries.remove(&entries::router_key(RouterIndex(1)));
+    rig.reconciler.audit_now();
+    rig.slow_reads = false;
+    rig.run(&plan);
+    assert!(rig.switch.holds(&plan));
+}
+
+#[test]
+fn a_requested_audit_does_not_loop_on_a_switch_that_keeps_losing_an_entry() {
+    let plan = whole(&log());
+    let mut rig = Rig::connected(&plan);
+    rig.run(&plan);
+    let lost = entries::router_key(RouterIndex(1));
+    rig.switch.entries.remove(&lost);
+    rig.switch.forgets.insert(lost);
+
+    rig.reconciler.audit_now();
+    rig.run(&plan);
+    assert_eq!(rig.state(), State::Refused);
+    assert!(!rig.reconciler.has_corrections_pending());
+}
+
+#[test]
 fn an_unexpected_error_causes_a_read_back() {
     let mut log = log();
     let mut planner = Planner::new(site(), &log.model, LocalState::new(OWN), &Selection::default());
