@@ -92,7 +92,8 @@ impl GatewayRemoval<'_> {
         let at = self.wall.unix_ms();
         let found = self.store.read(|r| r.gateway(gateway).map(|known| (known.node, Cleanup::of(r, gateway, at))));
         let Some((node, cleanup)) = found else {
-            return Err(Status::not_found(format!("there is no gateway {gateway}; `dmux get gateways` shows all")));
+            let id = request.gateway;
+            return Err(Status::not_found(format!("there is no gateway {id}; `dmux get gateways` shows all")));
         };
 
         let name = gateway_name(self.store, gateway);
