@@ -103,12 +103,21 @@ async fn exchange(
 fn request_message(to: SocketAddrV4, request: &HttpRequest) -> Result<Request<String>, Failure> {
     let path = &request.path;
     Request::get(path)
-        .header(HOST, request.host.clone().unwrap_or_else(|| to.to_string()))
+        .header(HOST, authority(to, request))
         .header(USER_AGENT, "dmux-member")
         .header(ACCEPT, "*/*")
         .header(CONNECTION, "close")
         .body(String::new())
         .map_err(|error| Failure::unhealthy(format!("GET {path} cannot be sent ({error})")))
+}
+
+/// The value of the `Host` header. With a name, that is the URL's authority as it was written (RFC 9110 §7.2).
+fn authority(to: SocketAddrV4, request: &HttpRequest) -> String {
+    match (&request.host, request.port) {
+        (Some(name), Some(port)) => format!("{name}:{port}"),
+        (Some(name), None) => name.clone(),
+        (None, _) => to.to_string(),
+    }
 }
 
 fn connection_failure(path: &str, error: &hyper::Error) -> Failure {
@@ -196,6 +205,20 @@ mod tests {
             panic!("no HTTP check");
         };
         exchange(stream, server, &request, body.as_bytes()).await.map_err(|failure| failure.why)
+    }
+
+    #[test]
+    fn the_host_header_has_the_port_of_the_url() {
+        let host_of = |url: &str| {
+            let Ok(crate::check::Check::Http(request)) = crate::check::Check::parse(url, None, None) else {
+                panic!("no HTTP check");
+            };
+            let message = request_message("192.0.2.1:8080".parse().unwrap(), &request).ok().unwrap();
+            message.headers()[HOST].to_str().unwrap().to_owned()
+        };
+        assert_eq!(host_of("http://example.org:8080/"), "example.org:8080");
+        assert_eq!(host_of("http://example.org/"), "example.org");
+        assert_eq!(host_of("http:/"), "192.0.2.1:8080");
     }
 
     #[tokio::test]
