@@ -80,4 +80,7 @@ def make_veth(name: str, peer: str, mtu: int):
                 file.write("1")
         except FileNotFoundError:
             pass  # A kernel without IPv6 sends no neighbour discovery.
+        except OSError as error:
+            raise RuntimeError(f"cannot disable IPv6 on {end}: {error.strerror}; "
+                               "the tests need a writable /proc/sys, as in a privileged container") from error
         set_up(end)
