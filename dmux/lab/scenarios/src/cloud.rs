@@ -138,8 +138,9 @@ async fn killed_gateway(cloud: &mut Cloud, report: &mut Report) -> anyhow::Resul
     let log = cloud.processes.get("laptop")?.log();
     let dead = std::cmp::max_by_key("paris", "oslo", |name| log.rfind(&format!("uses gateway {name}")));
 
+    let began = Instant::now();
     cloud.processes.get(dead)?.kill();
-    let pause = connection.go_on(Instant::now()).await?;
+    let pause = connection.go_on(began).await?;
     let line =
         format!("{dead}, the laptop's gateway, was killed (kill -9): a TCP connection paused for {}", human(pause));
     report.step("killed_gateway", true, vec![line], json!({ "pause_ms": ms(pause) }));

@@ -282,8 +282,8 @@ impl LabState<'_> {
         let name_of = |answer: &Option<Answer>| answer.map_or_else(String::new, |a| self.router_name(a.router));
         let on_r3: BTreeSet<_> = before.iter().filter(|(_, a)| name_of(a) == "r3").map(|(&a, _)| a).collect();
         let on_r2: BTreeSet<_> = before.keys().filter(|a| !on_r3.contains(a)).copied().collect();
-        self.lab.process("r3")?.kill();
         let began = Instant::now();
+        self.lab.process("r3")?.kill();
         let mut disturbed = BTreeSet::new();
         let mut moved = false;
         while began.elapsed() < PATIENCE && !moved {
@@ -320,8 +320,8 @@ impl LabState<'_> {
         // The router must register at a gateway whose controller is running.
         let newcomer = if leader == self.lab.topology.host("r4").gateway { "r3" } else { "r4" };
         let living: Vec<u16> = self.operators.keys().copied().filter(|&g| g != leader).collect();
-        self.lab.process(&format!("controller{leader}"))?.kill();
         let began = Instant::now();
+        self.lab.process(&format!("controller{leader}"))?.kill();
         if newcomer == "r3" {
             self.lab.process("r3")?.restart()?;
         } else {

@@ -21,6 +21,7 @@ use anyhow::{Context, ensure};
 use dmux_lab::SwitchKind;
 use dmux_lab::wait::until_async;
 use dmux_overlay::mesh::NeighbourState;
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::homes::{self, has_nat, router_address};
@@ -313,7 +314,7 @@ impl Multicast<'_> {
 
     async fn killed_router(&mut self) -> anyhow::Result<()> {
         let name = router_name(TRANSIT);
-        self.lab.process(&name)?.kill();
+        self.lab.process(&name)?.signal(Signal::KILL)?;
         let numbers = self.until_steady().await?;
         self.outages(
             "killed_router",
@@ -327,7 +328,8 @@ impl Multicast<'_> {
     }
 
     async fn killed_gateway(&mut self) -> anyhow::Result<()> {
-        self.lab.process(&site::switch(BERLIN))?.kill();
+        // Nothing is sent while this task waits for the end of a process, so a wait would hide the first losses.
+        self.lab.process(&site::switch(BERLIN))?.signal(Signal::KILL)?;
         let began = Instant::now();
         let numbers = self.until_steady().await?;
         let received = self.members[CAROL].received(numbers.clone());
