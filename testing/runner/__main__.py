@@ -29,12 +29,12 @@ def dmux_of(tiers: Sequence[Tier]) -> Path:
     return TARGET / ("long" if Tier.LONG in tiers else "debug") / "dmux"
 
 
-def plan_of(tiers: Sequence[Tier], binaries: Sequence[rust.Binary]) -> Plan:
+def plan_of(tiers: Sequence[Tier], binaries: Sequence[rust.Binary], skip_long: str | None = None) -> Plan:
     plan = Plan()
     dmux = dmux_of(tiers)
 
     for binary in binaries:
-        plan.add_tests(binary, tiers)
+        plan.add_tests(binary, tiers, skip_long)
 
     if Tier.EVERYDAY in tiers:
         plan.scripts += catalogue.everyday(dmux)
@@ -77,6 +77,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="testing/runner", description=__doc__)
     parser.add_argument("tiers", nargs="+", choices=[tier.value for tier in Tier])
     parser.add_argument("--only", default="", metavar="TEXT", help="run only the steps whose name begins with this")
+    parser.add_argument("--skip-long", metavar="TEXT", help="leave out the long Rust tests whose name begins with this")
     parser.add_argument("--require", metavar="PROGRAM", help="fail at once unless this program is on PATH")
     options = parser.parse_args()
     if options.require and tools.missing([options.require]):
@@ -88,7 +89,7 @@ def main() -> int:
 
     binaries = build(report, tiers, options.only)
     if binaries is not None:
-        plan = plan_of(tiers, binaries)
+        plan = plan_of(tiers, binaries, options.skip_long)
         plan.keep_only(options.only)
         if not plan.steps():
             reasons = sorted({test.reason for test in plan.left_out})

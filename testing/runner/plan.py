@@ -38,8 +38,11 @@ class Plan:
     # Ignored tests whose reason is no mark.
     in_no_tier: list[str] = field(default_factory=list)
 
-    def add_tests(self, binary: rust.Binary, tiers: Sequence[Tier]) -> None:
-        """Sorts the tests of a binary into steps, and notes those that will not run."""
+    def add_tests(self, binary: rust.Binary, tiers: Sequence[Tier], skip: str | None = None) -> None:
+        """Sorts the tests of a binary into steps, and notes those that will not run.
+
+        Long tests whose name begins with `skip` are among the latter.
+        """
         has_unmarked_tests = Tier.EVERYDAY in tiers or Tier.LONG in tiers
         side_by_side = binary.unmarked_tests() if has_unmarked_tests else []
         together = []
@@ -52,6 +55,8 @@ class Plan:
                 self.in_no_tier.append(title)
             elif mark.tier() not in tiers and Tier.LONG not in tiers:
                 self.left_out.append(Skipped(title, LEFT_TO[mark.tier()]))
+            elif skip and mark.tier() is Tier.LONG and test.startswith(skip):
+                self.left_out.append(Skipped(title, "left out by --skip-long"))
             elif mark.is_plain_check():
                 side_by_side.append(test)
             elif missing := tools.missing(mark.needs):

@@ -128,6 +128,12 @@ class Tiers(unittest.TestCase):
     def test_the_long_tier_has_all_tests(self):
         self.assertEqual(selected_tests(Tier.LONG), [["unmarked", "checked"], ["needy", "slow"]])
 
+    def test_a_skipped_long_test_counts_as_not_run(self):
+        planned = plan.Plan()
+        planned.add_tests(BINARY, [Tier.LONG], skip="slo")
+        self.assertEqual([test.name for test in planned.left_out], ["it: slow"])
+        self.assertEqual(planned.exclusive[0].command[-2:], ["--exact", "needy"])
+
     def test_bmv2_repeats_marked_tests_unless_they_have_needs(self):
         with tempfile.NamedTemporaryFile() as selection:
             command = catalogue.system_tests_on_bmv2(BINARY, Path(selection.name)).command
