@@ -14,6 +14,7 @@ use std::time::Duration;
 use dmux_p4rt::p4::v1;
 use dmux_p4rt::p4::v1::p4_runtime_client::P4RuntimeClient;
 use dmux_p4rt::p4::v1::p4_runtime_server::{P4Runtime, P4RuntimeServer};
+use dmux_tables::internal::TABLES;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::runtime::Runtime;
@@ -27,8 +28,10 @@ use crate::support::{DMUX, Gateway, refused, wait};
 /// On average one call in this number has a fault.
 const SPOILT: u32 = 3;
 const CLAIMS: u32 = 12;
-/// Delay of each read of a slow switch. Each table is read alone, so the whole switch takes seconds.
-const READ_DELAY: Duration = Duration::from_millis(50);
+/// The time in which a slow switch is read, table by table. Two such readings outlast the retries of `switch sync`.
+const SLOW_READING: Duration = Duration::from_millis(2500);
+/// A metalink takes several writes. Together they outlast a reading, so a check has to wait for them.
+const SLOW_WRITE: Duration = Duration::from_millis(1500);
 
 #[derive(Default)]
 struct Mood {
@@ -36,7 +39,7 @@ struct Mood {
     spoilt: AtomicU32,
     /// Every write is reported as done, but not passed on.
     forgets_writes: AtomicBool,
-    delays_reads: AtomicBool,
+    is_slow: AtomicBool,
 }
 
 struct Liar {
@@ -64,6 +67,9 @@ impl P4Runtime for Liar {
     async fn write(&self, request: Request<v1::WriteRequest>) -> Result<Response<v1::WriteResponse>, Status> {
         if self.mood.forgets_writes.load(Ordering::Relaxed) {
             return Ok(Response::new(v1::WriteResponse {}));
+        }
+        if self.mood.is_slow.load(Ordering::Relaxed) {
+            tokio::time::sleep(SLOW_WRITE).await;
         }
 
         let mut switch = self.switch.clone();
@@ -96,8 +102,8 @@ impl P4Runtime for Liar {
     type ReadStream = Streaming<v1::ReadResponse>;
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
-        if self.mood.delays_reads.load(Ordering::Relaxed) {
-            tokio::time::sleep(READ_DELAY).await;
+        if self.mood.is_slow.load(Ordering::Relaxed) {
+            tokio::time::sleep(SLOW_READING / u32::try_from(TABLES.len()).unwrap()).await;
         }
 
         match self.spoils(2) {
@@ -220,6 +226,6 @@ fn one_sync_corrects_a_switch_that_is_slow_to_read() {
     refused(&["switch", "validate", "--api", &api], &["differs from the plan"]);
 
     mood.forgets_writes.store(false, Ordering::Relaxed);
-    mood.delays_reads.store(true, Ordering::Relaxed);
+    mood.is_slow.store(true, Ordering::Relaxed);
     assert!(gateway.run("switch sync").contains("matches the plan"));
 }

@@ -11,7 +11,7 @@
 //! | `Reading` | read the whole switch (a *read-back*) | `Writing` |
 //! | `Writing` | write the queued differences | `Verifying` if that is due; else `Synced` or `Refused` |
 //! | `Verifying` | read back again | `Synced` if all matches; else `Writing` |
-//! | `Synced` | wait | `Writing` if the plan changes; `Verifying` for the periodic *audit* |
+//! | `Synced` | wait | `Writing` if the plan changes; `Verifying` for an *audit*, periodic or requested |
 //! | `Refused` | wait, with some failed updates | the same, and `Writing` for their retry |
 //!
 //! From any state, a disconnect leads to `Disconnected`, a failed read-back to `Pipeline`, and a write with an unknown
@@ -104,6 +104,7 @@ pub struct Reconciler {
     connected_at: Option<Duration>,
     next_audit: Duration,
     /// An audit is to begin at once. A read-back that is under way does not count: it may be older than the request.
+    /// A failed step or a reconnect ends the request, because either leads to a read-back.
     is_audit_requested: bool,
     /// Number of completed synchronisations after a connect.
     resyncs: u64,
@@ -180,10 +181,11 @@ impl Reconciler {
     }
 
     /// Whether the audit of [`Reconciler::audit_now`] has still to read the switch, or updates wait to be written.
-    /// Updates that the switch has refused do not count.
+    /// What waits for a back-off does not count: refused updates, and everything after a failed step.
     pub fn has_corrections_pending(&self) -> bool {
         let is_auditing = matches!(&self.pending_action, Some(PendingAction::Read(pending)) if pending.is_requested);
-        let is_writing = self.pending_write.is_some() || !self.queue.is_empty();
+        let has_updates = self.pending_write.is_some() || !self.queue.is_empty();
+        let is_writing = has_updates && self.step_failure.is_none();
         self.is_audit_requested || is_auditing || is_writing
     }
 

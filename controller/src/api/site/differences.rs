@@ -27,15 +27,15 @@ const MAX_NAMED: usize = 1000;
 const RETRY_WITHIN: Duration = Duration::from_secs(4);
 /// Deadline for one reading of a switch, whose CPUs may be starved.
 const READ_WITHIN: Duration = Duration::from_secs(12);
-/// The longest wait for the actor's audit. It may have to finish a reading first, then reads again, and writes.
-const AUDIT_WITHIN: Duration = READ_WITHIN.saturating_mul(2);
-/// Deadline for another gateway's answer. Its last attempt may begin just before [`RETRY_WITHIN`], and consists of an
-/// audit and two readings; 4 s are for the way there and back. The command's `SWITCH_READ_DEADLINE` must be longer.
+/// The longest wait for the actor to read and correct the switch. It may have to finish an earlier reading first.
+const RECONCILE_WITHIN: Duration = READ_WITHIN.saturating_mul(2);
+/// Deadline for another gateway's answer. Its last attempt may begin just before [`RETRY_WITHIN`], and consists of that
+/// wait and two readings; 4 s are for the way there and back. The command's `SWITCH_READ_DEADLINE` must be longer.
 const PEER_DEADLINE: Duration =
-    Duration::from_secs(RETRY_WITHIN.as_secs() + AUDIT_WITHIN.as_secs() + 2 * READ_WITHIN.as_secs() + 4);
+    Duration::from_secs(RETRY_WITHIN.as_secs() + RECONCILE_WITHIN.as_secs() + 2 * READ_WITHIN.as_secs() + 4);
 /// Pause between two attempts of a correction.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Interval at which the actor is asked whether its audit has ended.
+/// Interval at which the actor is asked whether it has corrected the switch.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Entries that differ, each with its text.
@@ -79,7 +79,7 @@ impl DmuxService {
 
         let began = Instant::now();
         loop {
-            self.audit_switch().await?;
+            self.reconcile_switch().await?;
             let differences = self.own_differences().await?;
             if differences.is_empty() || began.elapsed() + RETRY_PAUSE > RETRY_WITHIN {
                 return Ok(Response::new(self.differences_message(differences)));
@@ -88,13 +88,13 @@ impl DmuxService {
         }
     }
 
-    /// Has the actor read the switch and write what differs. Waits for that, at most for [`AUDIT_WITHIN`].
-    async fn audit_switch(&self) -> Result<(), Status> {
+    /// Has the actor read the switch and write what differs. Waits for that, at most for [`RECONCILE_WITHIN`].
+    async fn reconcile_switch(&self) -> Result<(), Status> {
         self.inputs.send(Input::Reconcile).await.map_err(|_| backend::stopping())?;
 
         let began = Instant::now();
-        while began.elapsed() < AUDIT_WITHIN {
-            // No audit ends without a session.
+        while began.elapsed() < RECONCILE_WITHIN {
+            // Without a session, the wait would be in vain.
             self.connected_session()?;
             if !self.inspect(|inside| inside.reconciler.has_corrections_pending()).await? {
                 break;

@@ -107,6 +107,7 @@ impl Reconciler {
         self.step_failure = None;
         self.fully_programmed = false;
         self.needs_verification = false;
+        self.is_audit_requested = false;
         self.unexpected_rounds = 0;
         self.connected_at = None;
     }
@@ -119,6 +120,7 @@ impl Reconciler {
     fn step_failed(&mut self, now: Duration, why: String) {
         let attempts = self.step_failure.as_ref().map_or(0, |failure| failure.attempts);
         self.step_failure = Some(self.failure(now, attempts, why));
+        self.is_audit_requested = false;
     }
 
     /// A failure after this number of earlier `attempts`, with exponential back-off.
@@ -154,14 +156,12 @@ impl Reconciler {
         let differing = self.items_to_write(plan);
         let is_synced = pending.is_verification && differing.is_empty();
         self.forget_resolved_failures(&differing);
+        self.queue_differences(now, differing, pending);
 
-        // A switch may lose an item again and again, so the reconciler's own checks back off. An operator is waiting
-        // for a requested one.
-        let backs_off = pending.is_verification && !pending.is_requested;
-        self.queue_differences(now, differing, backs_off);
-
-        // Items with a back-off ask for their verification when the switch accepts them.
-        self.needs_verification = !backs_off && !is_synced;
+        // What is written after a first read-back or a requested audit has to be verified by a further one. What other
+        // verifications find gets a back-off, and `on_written` asks for its verification.
+        let has_requested_corrections = pending.is_requested && !is_synced;
+        self.needs_verification = !pending.is_verification || has_requested_corrections;
         self.next_audit = now + self.options.audit_every;
         if is_synced {
             self.on_synced(now);
@@ -191,8 +191,8 @@ impl Reconciler {
         self.failures.retain(|item, _| still_differing.contains(item) && !matches!(item, Item::Foreign(_)));
     }
 
-    /// Fills the queue with the differences that a read-back has found. With `backs_off`, the unexpected ones wait.
-    fn queue_differences(&mut self, now: Duration, differing: BTreeSet<(Phase, Item)>, backs_off: bool) {
+    /// Fills the queue with the differences that a read-back has found.
+    fn queue_differences(&mut self, now: Duration, differing: BTreeSet<(Phase, Item)>, read_back: &PendingReadBack) {
         let mut due = Vec::new();
         let mut unexpected = Vec::new();
         for (phase, item) in differing {
@@ -200,11 +200,12 @@ impl Reconciler {
                 Some(key) => self.changed_keys.contains(&key),
                 None => self.has_static_changes,
             };
-            if has_plan_changed {
+            // An operator is waiting for the result of a requested audit.
+            if has_plan_changed || read_back.is_requested {
                 due.push((phase, item));
             } else if self.failures.contains_key(&item) {
                 // The item waits for its retry.
-            } else if backs_off {
+            } else if read_back.is_verification {
                 unexpected.push(item);
             } else {
                 due.push((phase, item));

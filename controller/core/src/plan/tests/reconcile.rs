@@ -223,6 +223,37 @@ fn a_request_during_an_audit_gets_an_audit_of_its_own() {
 }
 
 #[test]
+fn a_requested_audit_writes_what_a_periodic_one_has_just_put_off() {
+    let plan = whole(&log());
+    let mut rig = Rig::connected(&plan);
+    rig.run(&plan);
+    rig.switch.entries.remove(&entries::router_key(RouterIndex(1)));
+    rig.slow_reads = true;
+    rig.now += options().audit_every;
+    rig.run(&plan);
+    assert!(rig.reconciler.is_reading());
+
+    rig.reconciler.audit_now();
+    rig.slow_reads = false;
+    rig.run(&plan);
+    assert!(rig.switch.holds(&plan));
+}
+
+#[test]
+fn a_requested_audit_is_not_pending_after_a_failed_step() {
+    let plan = whole(&log());
+    let mut rig = Rig::connected(&plan);
+    rig.switch.loses = u32::MAX;
+    rig.run(&plan);
+    let attempts = rig.switch.actions.len();
+
+    rig.reconciler.audit_now();
+    rig.run(&plan);
+    assert_eq!(rig.switch.actions.len(), attempts + 1, "the step is tried again at once");
+    assert!(!rig.reconciler.has_corrections_pending());
+}
+
+#[test]
 fn a_requested_audit_does_not_loop_on_a_switch_that_keeps_losing_an_entry() {
     let plan = whole(&log());
     let mut rig = Rig::connected(&plan);
