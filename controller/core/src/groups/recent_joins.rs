@@ -1,5 +1,4 @@
-//! Remembers how many members (backend servers) of anycast groups the gateways have gained in the last seconds. Only
-//! *live* members count: those that can get new flows.
+//! Remembers how many members (backend servers) of anycast groups the gateways have gained in the last seconds.
 //!
 //! When a gateway stops answering, `remote` counts the members that join elsewhere, to tell whether its servers have
 //! moved. But BGP can be faster than the probes, so a server may join at the next gateway before the failure is
@@ -29,11 +28,11 @@ struct Change {
 pub(super) struct RecentJoins(VecDeque<Change>);
 
 impl RecentJoins {
-    /// Notes a gateway's number of live members of a group, and its number before.
-    pub fn note(&mut self, now: Duration, group: GroupAddress, gateway: GatewayId, before: u32, live: u32) {
+    /// Notes a gateway's number of members of a group, and its number before.
+    pub fn note(&mut self, now: Duration, group: GroupAddress, gateway: GatewayId, before: u32, after: u32) {
         self.forget_old(now);
-        if live != before {
-            self.0.push_back(Change { at: now, group, gateway, gained: i64::from(live) - i64::from(before) });
+        if after != before {
+            self.0.push_back(Change { at: now, group, gateway, gained: i64::from(after) - i64::from(before) });
         }
     }
 

@@ -111,7 +111,7 @@ pub struct RemoteMembers {
     own: GatewayId,
     /// This gateway's counts, for the polls of others. The type is used only because it numbers the changes.
     own_counts: RendezvousProxy,
-    /// The number of live members here: those that are not silent.
+    /// The number of members here, as [`Count::total`] gives it.
     own_members: BTreeMap<GroupAddress, u32>,
     /// The locations according to the rendezvous proxies.
     reported: BTreeMap<GroupAddress, MembersByGateway>,
@@ -150,9 +150,9 @@ impl RemoteMembers {
         let is_complete_list = false;
         self.own_counts.joined(now, self.own, is_complete_list, [(group, count)]);
 
-        let live = live_members(count);
-        let before = if live == 0 { self.own_members.remove(&group) } else { self.own_members.insert(group, live) };
-        self.recent_joins.note(now, group, self.own, before.unwrap_or(0), live);
+        let total = count.total();
+        let before = if total == 0 { self.own_members.remove(&group) } else { self.own_members.insert(group, total) };
+        self.recent_joins.note(now, group, self.own, before.unwrap_or(0), total);
         // A new member here may be a server that has left a failed gateway, whose flows then need not wait for it.
         if self.outages.values().any(|outage| outage.members_elsewhere.contains_key(&group)) {
             self.changed.insert(group);
@@ -348,8 +348,8 @@ impl RemoteMembers {
     fn on_report(&mut self, now: Duration, group: GroupAddress, after: MembersByGateway) {
         let before = self.reported.remove(&group).unwrap_or_default();
         for gateway in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
-            let live = |counts: &MembersByGateway| counts.get(gateway).copied().map_or(0, live_members);
-            self.recent_joins.note(now, group, *gateway, live(&before), live(&after));
+            let total = |counts: &MembersByGateway| counts.get(gateway).copied().map_or(0, Count::total);
+            self.recent_joins.note(now, group, *gateway, total(&before), total(&after));
         }
 
         for (gateway, kept) in &mut self.kept {
@@ -415,11 +415,6 @@ fn has_regular_members(count: Count) -> bool {
 fn as_backups(count: Count) -> Count {
     let backups = Count::live(0, count.total()).with_weight_code(count.weight_code());
     backups.with_movable_flows(count.has_movable_flows())
-}
-
-/// The members that are not silent.
-fn live_members(count: Count) -> u32 {
-    count.total() - count.silent()
 }
 
 /// The same members as silent ones, which get new flows only if there are no others.
@@ -503,6 +498,26 @@ mod tests {
         assert!(!own.at(web)[&OTHER].has_movable_flows(), "one server is missing");
         own.set_own_count(later, web, Count::live(1, 0));
         assert!(own.at(web)[&OTHER].has_movable_flows());
+    }
+
+    #[test]
+    fn a_member_that_stops_being_silent_is_no_server_that_has_moved() {
+        const THIRD: GatewayId = GatewayId(3);
+        let web: GroupAddress = "198.51.100.20:80/tcp".parse().unwrap();
+        let working = [(OTHER, Contact::Working), (THIRD, Contact::Working)].into();
+        let counts = |third| MembersByGateway::from([(OTHER, Count::live(1, 0)), (THIRD, third)]);
+        let mut own = RemoteMembers::new(GatewayId(1), 1);
+        own.on_report(Duration::ZERO, web, counts(Count::only_silent(1)));
+        own.set_own_count(Duration::ZERO, web, Count::only_silent(1));
+
+        // One member is undrained just before the outage, and one during it.
+        let cut = Duration::from_mins(1);
+        own.on_report(cut, web, counts(Count::live(1, 0)));
+        own.set_contacts(cut, &working, &[OTHER].into());
+        own.set_own_count(cut, web, Count::live(1, 0));
+
+        own.set_contacts(cut + RESTART_PATIENCE, &working, &[OTHER].into());
+        assert!(!own.at(web)[&OTHER].has_movable_flows());
     }
 
     #[test]

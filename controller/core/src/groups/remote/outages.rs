@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use dmux_wire::GatewayId;
 
-use super::{Contact, REPORT_TIME, RemoteMembers, counts_at, live_members, silenced};
+use super::{Contact, REPORT_TIME, RemoteMembers, counts_at, silenced};
 use crate::groups::{Count, MembersByGateway, TCP_PATIENCE};
 use crate::model::{GroupAddress, Transport};
 
@@ -38,7 +38,7 @@ pub(super) struct Outage {
     exceeds_tcp_patience: bool,
     /// It has lasted for [`RESTART_PATIENCE`].
     exceeds_restart_patience: bool,
-    /// For each group of `last_counts`, the live members at all other gateways shortly before the outage began.
+    /// For each group of `last_counts`, the members at all other gateways shortly before the outage began.
     pub(super) members_elsewhere: BTreeMap<GroupAddress, u32>,
     /// The counts of TCP groups when it began. A gateway that is cut off itself loses all reports.
     last_counts: BTreeMap<GroupAddress, Count>,
@@ -140,9 +140,10 @@ impl RemoteMembers {
         }
     }
 
-    /// The live members of a group at all gateways but one. `all` are the counts of the other gateways.
+    /// The members of a group at all gateways but one. `all` are the counts of the other gateways. Silent members are
+    /// included, or the end of a drain would look like a server that has moved.
     fn members_elsewhere(&self, gateway: GatewayId, group: GroupAddress, all: &MembersByGateway) -> u32 {
-        let others = all.iter().filter(|(at, _)| **at != gateway).map(|(_, count)| live_members(*count));
+        let others = all.iter().filter(|(at, _)| **at != gateway).map(|(_, count)| count.total());
         others.fold(self.own_members.get(&group).copied().unwrap_or(0), u32::saturating_add)
     }
 
