@@ -116,7 +116,12 @@ impl Cloud {
         provider.ip(&format!("address add {new}/24 dev eth0"))?;
         provider.ip(&format!("route replace default via {INTERNET}"))?;
 
-        let rules = format!("flush chain ip cloud out; add rule ip cloud out oifname eth0 snat to {new}");
+        // Packets for the old address arrive until their senders' ARP entries expire. If they were translated, the
+        // machine would go on sending from that address, and later get no answers.
+        let rules = format!(
+            "flush chain ip cloud in; add rule ip cloud in iifname eth0 ip daddr {new} dnat to {PRIVATE}
+            flush chain ip cloud out; add rule ip cloud out oifname eth0 snat to {new}"
+        );
         nft(Some(provider), &rules)?;
         // Its connections would keep the old address.
         run(provider.command("conntrack").arg("--flush")).map(drop)

@@ -142,6 +142,8 @@ fn one_gateway_of_one_then_of_two_then_of_three_gets_a_new_address() {
         // Either of two gateways needs the other one for a majority.
         net.readdress("paris", "203.0.113.22");
         net.run("paris", "up --address 203.0.113.22");
+        // If paris has won the election meanwhile, it first hands over, because it cannot test its own address.
+        net.shows("paris", "get nodes -o wide", "203.0.113.22:51720");
         net.join("oslo", "site");
         net.shows("server", "status", "203.0.113.3:80/tcp");
 
