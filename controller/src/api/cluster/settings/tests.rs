@@ -102,7 +102,6 @@ fn a_fault_names_its_line() {
         ("[[members]]\ngroup = 'web'\nserver = '127.0.0.1:80'", 5, "not the address of a server"),
         ("[[gateways]]\ngateway = 'rome'\ndrained = true", 5, "no gateway \"rome\""),
         ("[[gateways]]\ngateway = 9\ndrained = true", 5, "no gateway 9"),
-        ("[[prefixes]]\nprefix = '2001:db8::/48'\nshared = true", 5, "no further keys"),
         ("[[protocols]]\nprotocol = 41\n[[protocols]]\nprotocol = 42\nbuckets = 3", 7, "buckets"),
         ("[[access_links]]\ngateway = 1\nname = 'lan'\ncapacity = '1 MB/s'", 7, "bytes"),
     ] {

@@ -233,8 +233,7 @@ impl<'a> Wanted<'a> {
                 insert(&mut self.prefixes, place, prefix, AnycastPrefix { prefix, gateways, registration, shared })
             }
             AnyPrefix::V6(prefix) => {
-                let has_further_keys =
-                    entry.registration.is_some() || !entry.gateways.is_empty() || flag_or(entry.shared, false);
+                let has_further_keys = entry.registration.is_some() || !entry.gateways.is_empty();
                 if has_further_keys || self.ipv6_prefix.is_some() {
                     return Err(place.error(Fault::Ipv6Prefix));
                 }
