@@ -207,15 +207,17 @@ mod tests {
         exchange(stream, server, &request, body.as_bytes()).await.map_err(|failure| failure.why)
     }
 
+    /// The `Host` header of a check with this URL.
+    fn host_of(url: &str) -> String {
+        let Ok(crate::check::Check::Http(request)) = crate::check::Check::parse(url, None, None) else {
+            panic!("no HTTP check");
+        };
+        let message = request_message("192.0.2.1:8080".parse().unwrap(), &request).ok().unwrap();
+        message.headers()[HOST].to_str().unwrap().to_owned()
+    }
+
     #[test]
     fn the_host_header_has_the_port_of_the_url() {
-        let host_of = |url: &str| {
-            let Ok(crate::check::Check::Http(request)) = crate::check::Check::parse(url, None, None) else {
-                panic!("no HTTP check");
-            };
-            let message = request_message("192.0.2.1:8080".parse().unwrap(), &request).ok().unwrap();
-            message.headers()[HOST].to_str().unwrap().to_owned()
-        };
         assert_eq!(host_of("http://example.org:8080/"), "example.org:8080");
         assert_eq!(host_of("http://example.org/"), "example.org");
         assert_eq!(host_of("http:/"), "192.0.2.1:8080");
