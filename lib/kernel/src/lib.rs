@@ -20,4 +20,6 @@ pub mod route;
 pub mod rule;
 pub mod sock_diag;
 pub mod socket;
+#[cfg(test)]
+mod testing;
 pub mod udp_table;

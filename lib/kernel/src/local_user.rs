@@ -36,7 +36,7 @@ fn owner(client: SocketAddr, server: SocketAddr) -> io::Result<Uid> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, TcpStream};
+    use std::net::{Shutdown, TcpListener, TcpStream};
 
     use super::*;
 
@@ -49,6 +49,8 @@ mod tests {
         assert_eq!(owner(client, server).unwrap(), Uid::effective());
         assert!(is_admitted(client, server, "no such group"));
 
+        // Closing is not enough while a child of another test has a copy of the descriptor, between fork and exec.
+        stream.shutdown(Shutdown::Both).unwrap();
         drop(stream);
         assert!(!is_admitted(client, server, "no such group"));
     }

@@ -147,26 +147,18 @@ fn padded(address: IpAddr) -> [u8; 16] {
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream};
-    use std::time::{Duration, Instant};
 
     use super::*;
+    use crate::testing::until;
 
     const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 79);
-
-    /// The kernel may deliver packets a little later than the call that sends them returns.
-    fn until(is_so: impl Fn() -> bool) {
-        let began = Instant::now();
-        while !is_so() {
-            assert!(began.elapsed() < Duration::from_secs(30));
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
 
     #[test]
     fn a_connection_waits_until_it_is_accepted() {
         let listener = TcpListener::bind((ADDRESS, 0)).unwrap();
         let server = SocketAddrV4::new(ADDRESS, listener.local_addr().unwrap().port());
         let client = TcpStream::connect(server).unwrap();
+        // The kernel may deliver packets a little later than the call that sends them returns.
         until(|| has_backlog(server.port()).unwrap());
         let waiting = unaccepted(server).unwrap();
         assert_eq!(waiting.len(), 1);

@@ -58,6 +58,7 @@ mod tests {
     use std::net::UdpSocket;
 
     use super::*;
+    use crate::testing::until;
 
     #[test]
     fn the_table_has_the_sockets_that_would_receive_a_datagram() {
@@ -67,8 +68,10 @@ mod tests {
         assert!(!is_listed(SocketAddr::from(([127, 41, 9, 2], address.port())), 1000));
         program.connect("127.41.9.1:1000").unwrap();
         assert!(is_listed(address, 1000) && !is_listed(address, 1001));
+
+        // A child of another test has a copy of the descriptor between its fork and its exec.
         drop(program);
-        assert!(!is_listed(address, 1000));
+        until(|| !is_listed(address, 1000));
     }
 
     #[test]
