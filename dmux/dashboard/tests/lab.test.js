@@ -31,23 +31,43 @@ const lab = {
    * @param {() => Promise<unknown>} check
    */
   async whileStopped(text, check) {
-    const tasks = `/proc/${lab.process.pid}/task`;
-    const children = readdirSync(tasks).flatMap((task) => readFileSync(`${tasks}/${task}/children`, "utf8").split(" "));
-    const pid = children.find((pid) => pid && readFileSync(`/proc/${pid}/cmdline`, "utf8").includes(text));
-    process.kill(Number(pid ?? assert.fail(`no process has ${text}`)), "SIGSTOP");
+    const pid = pidOf(text);
+    process.kill(pid, "SIGSTOP");
     try {
       await check();
     } finally {
-      process.kill(Number(pid), "SIGCONT");
+      process.kill(pid, "SIGCONT");
     }
   },
+  /**
+   * Ends a process of the lab in an orderly way, and starts it again.
+   * @param {string} name the lab's name for it
+   * @param {string} text part of its command line
+   */
+  async restart(name, text) {
+    process.kill(pidOf(text), "SIGTERM");
+    // Until the process has ended, the lab answers that it runs already.
+    await eventually(async () => assert.match(await dmux(["lab", "start", name], ownLab()), /is started/));
+  },
 };
+
+/** The variable that selects this lab, although the developer may hold others. */
+const ownLab = () => ({ DMUX_LAB: join(lab.dir, "socket") });
+
+/** @param {string} text part of the command line of a process of the lab */
+function pidOf(text) {
+  const tasks = `/proc/${lab.process.pid}/task`;
+  const children = readdirSync(tasks).flatMap((task) => readFileSync(`${tasks}/${task}/children`, "utf8").split(" "));
+  const pid = children.find((pid) => pid && readFileSync(`/proc/${pid}/cmdline`, "utf8").includes(text));
+  return Number(pid ?? assert.fail(`no process has ${text}`));
+}
 
 describe("the lab", () => {
   before(async () => {
     const opener = join(lab.dir, "browser");
     writeFileSync(opener, '#!/bin/sh\necho "$1" >"$0.address"\n', { mode: 0o755 });
-    lab.process = start(DMUX, ["lab", "--hold", "--dashboard", "--keep", join(lab.dir, "lab")], { BROWSER: opener });
+    const options = ["--hold", "--dashboard", "--keep", join(lab.dir, "lab")];
+    lab.process = start(DMUX, ["lab", ...options], { BROWSER: opener, ...ownLab() });
     lab.address = await lab.process.prints(ADDRESS, START_MS);
     lab.api = await lab.process.prints(/dashboard of (\S+),/);
     lab.opened = await eventually(() => readFileSync(`${opener}.address`, "utf8").match(/(.+)\n/)[1]);

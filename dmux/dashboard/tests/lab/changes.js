@@ -47,12 +47,9 @@ export function changes(lab) {
       await apply(page, "Drain", /draining undone/);
       assert.equal((await router("r2")).draining_since_ms, null);
 
-      // The lab has killed this one, but an expiry on a stalled machine is not penalised.
-      await eventually(async () => {
-        if ((await router("r3")).penalty > 0) return;
-        await lab.whileStopped("203.0.113.72", () => eventually(async () => assert(!(await router("r3")))));
-        assert.fail("r3 has no penalty");
-      });
+      // A router that deregisters always gets a penalty. An expiry would be excused on a machine that stalls.
+      await lab.restart("r3", "203.0.113.72");
+      await eventually(async () => assert((await router("r3")).penalty > 0, "r3 has no penalty"));
       await choose(page, go, "routers", "name=r3", "Clear the penalty");
       await apply(page, "ClearPenalty", /penalty [1-9]\d* → 0/);
     }));
