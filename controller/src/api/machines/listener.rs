@@ -111,7 +111,7 @@ impl Listener {
     async fn keep_published(&self) {
         loop {
             if let Err(status) = self.publish().await {
-                tracing::debug!(why = status.message(), "the site's issuer is not published yet");
+                tracing::debug!(why = status.message(), "the gateway's issuer is not published yet");
             }
             sleep(PUBLISH_EVERY).await;
         }
