@@ -153,6 +153,8 @@ fn upgrade_in_order(release: &str, order: [&str; 5]) {
 
     std::fs::remove_file(&installed).unwrap();
     symlink(DMUX, &installed).unwrap();
+    // The agent of 0.1.1 gives `--direct` also to the member with a port of its own, which therefore cannot start.
+    let mut serves_own_port = release != "0.1.1";
     for name in order {
         if release == "0.1.1" {
             net.shows(name, "agent status", "still runs 0.1.1");
@@ -160,6 +162,7 @@ fn upgrade_in_order(release: &str, order: [&str; 5]) {
         net.run(name, "down");
         assert!(net.process(name).succeeds().unwrap());
         net.start(name, "up");
+        serves_own_port |= name == "server";
 
         net.has_ipv6("laptop");
         net.reaches("laptop", "198.51.100.3:7");
@@ -167,8 +170,10 @@ fn upgrade_in_order(release: &str, order: [&str; 5]) {
             wait("the server sees its visitor", || (net.reaches("visitor", gateway) == "203.0.113.6").then_some(()));
         }
         net.visits("visitor", "203.0.113.1:80");
-        net.visits("visitor", "203.0.113.2:81");
-        net.shows("paris", "status", "all is well");
+        if serves_own_port {
+            net.visits("visitor", "203.0.113.2:81");
+            net.shows("paris", "status", "all is well");
+        }
     }
 
     assert_eq!(net.sh("laptop", "ip -6 -brief address show dev dmux0 scope global"), earlier_address);
