@@ -173,6 +173,9 @@ fn upgrade_in_order(release: &str, order: [&str; 5]) {
         if serves_own_port {
             net.visits("visitor", "203.0.113.2:81");
             net.shows("paris", "status", "all is well");
+        } else {
+            net.shows("paris", "status", ": 1 problem");
+            net.shows("paris", "status", "[no-member] group tcp-81");
         }
     }
 
