@@ -12,6 +12,7 @@ use dmux_tables::internal::{AnyEntry, Ipv6RouteAction, PortId};
 use dmux_wire::MacAddr;
 use dmux_wire::internal::Ipv6Prefix;
 
+use super::announcements::{Announcements, OwnAddress};
 use super::neighbour::{Contact, Neighbour, ReplyError};
 use super::{State, is_unicast};
 use crate::arp_icmp::{Egress, Outgoing, icmpv6};
@@ -31,6 +32,8 @@ enum Usable {
 pub struct Ipv6Resolver {
     pub site: Ipv6Site,
     neighbours: Vec<Neighbour<Ipv6Addr>>,
+    /// Solicitations come from a link-local address, so a router learns nothing from them about the site's addresses.
+    announcements: Announcements<Ipv6Addr>,
 }
 
 impl Ipv6Resolver {
@@ -38,6 +41,7 @@ impl Ipv6Resolver {
     #[must_use]
     pub fn with_site(&self, ports: &SiteConfig, site: Ipv6Site) -> Self {
         let mut neighbours = Vec::new();
+        let mut announcements = Announcements::default();
         for (name, hop) in &site.next_hops {
             let Some(address) = hop.address else { continue };
             let Some(port) = ports.ports.iter().find(|port| port.number == hop.port) else { continue };
@@ -51,8 +55,14 @@ impl Ipv6Resolver {
                 new.inherit(old);
             }
             neighbours.push(new);
+
+            for &own in &site.addresses {
+                announcements.add(OwnAddress { port: port_id, mac: port.mac, address: own });
+            }
         }
-        Self { neighbours, site }
+
+        announcements.inherit(&self.announcements);
+        Self { site, neighbours, announcements }
     }
 
     /// Adopts the MAC addresses that the switch held when the controller started, until an answer differs.
@@ -73,6 +83,11 @@ impl Ipv6Resolver {
     /// Returns the frames to send, and when to call again.
     pub fn tick(&mut self, now: Duration, is_usable: impl Fn(PortId) -> bool) -> (Vec<Outgoing>, Option<Duration>) {
         let mut frames = Vec::new();
+        for OwnAddress { port, mac, address } in self.announcements.take_due(now, &is_usable) {
+            let frame = icmpv6::announcement(mac, address);
+            frames.extend(frame.map(|frame| Outgoing { egress: Egress::Port(port), frame }));
+        }
+
         for neighbour in &mut self.neighbours {
             if !is_usable(neighbour.port) {
                 neighbour.pause();
@@ -165,5 +180,60 @@ impl Ipv6Resolver {
         let neighbour = self.neighbours.iter().find(|known| known.name == name)?;
         let is_usable = neighbour.state == State::Reachable || (usable == Usable::NotDead && neighbour.may_be_alive());
         if is_usable { neighbour.mac } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
+    const NEW_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 2]);
+    const OWN: [Ipv6Addr; 2] =
+        [Ipv6Addr::new(0x2001, 0xdb8, 1, 0, 0, 0, 0, 1), Ipv6Addr::new(0x2001, 0xdb8, 1, 0, 0, 0, 0, 2)];
+
+    /// Gives the resolver a site with two routers behind a port that has this MAC address.
+    fn configured(resolver: &Ipv6Resolver, mac: MacAddr) -> Ipv6Resolver {
+        let ports = SiteConfig::parse(&format!("[[ports]]\nnumber = 1\nrole = \"wan\"\nmac = \"{mac}\"\n")).unwrap();
+        let routers = r#"
+            next_hops.first = { port = 1, address = "fe80::1", mtu = 1500 }
+            next_hops.second = { port = 1, address = "fe80::2", mtu = 1500 }"#;
+        let site = Ipv6Site { addresses: OWN.to_vec(), ..toml::from_str(routers).unwrap() };
+        resolver.with_site(&ports, site)
+    }
+
+    /// The frames of one call that go to all nodes, and so are no solicitations.
+    fn announced(resolver: &mut Ipv6Resolver, seconds: u64, is_usable: bool) -> Vec<Outgoing> {
+        let (mut frames, _) = resolver.tick(Duration::from_secs(seconds), |_| is_usable);
+        frames.retain(|outgoing| outgoing.frame.starts_with(&[0x33, 0x33, 0, 0, 0, 1]));
+        frames
+    }
+
+    fn announcements_from(mac: MacAddr) -> [Outgoing; 2] {
+        let egress = Egress::Port(PortId::of::<1>());
+        OWN.map(|address| Outgoing { egress, frame: icmpv6::announcement(mac, address).unwrap() })
+    }
+
+    #[test]
+    fn each_address_is_announced_once_when_its_port_becomes_usable() {
+        let mut resolver = configured(&Ipv6Resolver::default(), OLD_MAC);
+        assert_eq!(announced(&mut resolver, 0, false), []);
+        assert_eq!(announced(&mut resolver, 1, true), announcements_from(OLD_MAC));
+        assert_eq!(announced(&mut resolver, 20, true), []);
+
+        assert_eq!(announced(&mut resolver, 21, false), []);
+        assert_eq!(announced(&mut resolver, 22, true), announcements_from(OLD_MAC));
+    }
+
+    #[test]
+    fn a_reload_announces_the_addresses_only_if_the_mac_address_has_changed() {
+        let mut resolver = configured(&Ipv6Resolver::default(), OLD_MAC);
+        announced(&mut resolver, 0, true);
+
+        let mut unchanged = configured(&resolver, OLD_MAC);
+        assert_eq!(announced(&mut unchanged, 1, true), []);
+
+        let mut changed = configured(&resolver, NEW_MAC);
+        assert_eq!(announced(&mut changed, 1, true), announcements_from(NEW_MAC));
     }
 }

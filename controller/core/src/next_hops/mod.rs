@@ -1,6 +1,7 @@
 //! Resolution of next hops by ARP (RFC 826), and detection of routers that no longer answer. The controller calls
 //! [`Resolver::tick`] for the requests, and passes in the replies that the switch *punts* to it. `neighbour` has the
-//! state machine of one next hop, and `ipv6` the resolver for IPv6.
+//! state machine of one next hop, `announcements` says when the gateway's own addresses are announced, and `ipv6` has
+//! the resolver for IPv6.
 //!
 //! ```text
 //!                    answer                 no answer to 4 requests within 300 ms                  4 s more
@@ -19,6 +20,7 @@
 //! Time without a session to the switch, or without a link at the port, does not count: no requests are sent, and the
 //! entry stays as it is.
 
+mod announcements;
 pub(crate) mod ipv6;
 pub(crate) mod neighbour;
 
@@ -31,6 +33,7 @@ use dmux_wire::arp::ArpOperation;
 use dmux_wire::{Arp, Ethernet, MacAddr, WireError, ethernet};
 use thiserror::Error;
 
+use self::announcements::{Announcements, OwnAddress};
 use self::neighbour::{Contact, Neighbour, ReplyError};
 use crate::arp_icmp::{Egress, Outgoing};
 use crate::config::RoutingConfig;
@@ -40,8 +43,6 @@ use crate::site::{ArpEntry, SiteConfig};
 pub const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Default time for an answer before a request is repeated.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(75);
-/// Minimum interval between announcements of the gateway's address at a port with a flapping link.
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// State of a next hop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,19 +89,8 @@ pub enum Ignored {
 #[derive(Debug)]
 pub struct Resolver {
     neighbours: Vec<Neighbour<Ipv4Addr>>,
-    ports: Vec<Port>,
+    announcements: Announcements<Ipv4Addr>,
     changed: Vec<Status>,
-}
-
-/// A port that leads to resolved next hops.
-#[derive(Debug)]
-struct Port {
-    id: PortId,
-    mac: MacAddr,
-    /// The gateway's address at this port.
-    own: Ipv4Addr,
-    is_usable: bool,
-    announced: Option<Duration>,
 }
 
 impl Resolver {
@@ -112,6 +102,7 @@ impl Resolver {
     /// As [`new`](Self::new), with ARP timeouts and addresses of ports. `gateway` is the address at other ports.
     pub fn with_routing(site: &SiteConfig, routing: &RoutingConfig, gateway: Ipv4Addr) -> Self {
         let mut neighbours = Vec::new();
+        let mut announcements = Announcements::default();
         for (name, &address) in &routing.next_hop_addresses {
             // A checked configuration has each next hop and its port.
             let Some(hop) = site.next_hops.get(name) else { continue };
@@ -124,15 +115,9 @@ impl Resolver {
                 neighbour.set_timeout(*timeout);
             }
             neighbours.push(neighbour);
+            announcements.add(OwnAddress { port: port_id, mac: port.mac, address: own });
         }
-
-        let mut ports: Vec<Port> = Vec::new();
-        for &Neighbour { port: id, port_mac: mac, own, .. } in &neighbours {
-            if ports.iter().all(|port| port.id != id) {
-                ports.push(Port { id, mac, own, is_usable: false, announced: None });
-            }
-        }
-        Self { neighbours, ports, changed: Vec::new() }
+        Self { neighbours, announcements, changed: Vec::new() }
     }
 
     /// Takes over the state of the next hops that the resolver of an earlier configuration has, too, under any name.
@@ -144,13 +129,7 @@ impl Resolver {
                 new.inherit(old);
             }
         }
-        for new in &mut self.ports {
-            if let Some(old) = earlier.ports.iter().find(|old| (old.id, old.mac, old.own) == (new.id, new.mac, new.own))
-            {
-                new.is_usable = old.is_usable;
-                new.announced = old.announced;
-            }
-        }
+        self.announcements.inherit(&earlier.announcements);
     }
 
     /// Whether a next hop may still answer its first requests.
@@ -182,7 +161,12 @@ impl Resolver {
     /// Returns the frames to send, and when to call again. A port is usable if the switch is connected and the port has
     /// a link.
     pub fn tick(&mut self, now: Duration, is_usable: impl Fn(PortId) -> bool) -> (Vec<Outgoing>, Option<Duration>) {
-        let mut frames = self.announce(now, &is_usable);
+        let mut frames = Vec::new();
+        for OwnAddress { port, mac, address } in self.announcements.take_due(now, &is_usable) {
+            // An ARP announcement is a request for the sender's own address (RFC 5227 §3).
+            frames.push(Outgoing { egress: Egress::Port(port), frame: Arp::request(mac, address, address).frame() });
+        }
+
         for neighbour in &mut self.neighbours {
             if !is_usable(neighbour.port) {
                 neighbour.pause();
@@ -201,22 +185,6 @@ impl Resolver {
             }
         }
         (frames, self.neighbours.iter().filter_map(|neighbour| neighbour.next_call).min())
-    }
-
-    /// Announces the gateway's address at the ports that have just become usable.
-    fn announce(&mut self, now: Duration, is_usable: impl Fn(PortId) -> bool) -> Vec<Outgoing> {
-        let mut frames = Vec::new();
-        for port in &mut self.ports {
-            let was_usable = std::mem::replace(&mut port.is_usable, is_usable(port.id));
-            let is_early = port.announced.is_some_and(|last| now < last + ANNOUNCE_INTERVAL);
-            if port.is_usable && !was_usable && !is_early {
-                port.announced = Some(now);
-                // Updates the ARP caches of neighbours that have a different MAC address for the gateway (RFC 5227 §3).
-                let frame = Arp::request(port.mac, port.own, port.own).frame();
-                frames.push(Outgoing { egress: Egress::Port(port.id), frame });
-            }
-        }
-        frames
     }
 
     /// Handles a punted ARP frame.
