@@ -85,7 +85,11 @@ pub(crate) async fn bootstrap(members: BTreeMap<u64, String>, raft: &Raft, remot
     }
     remote.peers.set_ready(true);
     if let Some((first, addr)) = members.first_key_value().filter(|(first, _)| **first != me) {
-        *remote.peers.awaited.lock() = Some(format!("node {first} at {addr}: it has not founded the cluster"));
+        // That node founds the cluster from its own list of members, which this one cannot see.
+        *remote.peers.awaited.lock() = Some(format!(
+            "node {first} at {addr}: it has not founded a cluster with this node. If its list of members lacks this \
+             node, start this one with --join instead of --bootstrap"
+        ));
         return Ok(());
     }
 

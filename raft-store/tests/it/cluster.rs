@@ -290,6 +290,38 @@ async fn a_single_node_is_a_cluster_and_its_last_voter_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_founder_that_the_first_one_does_not_list_is_told_to_join_and_can() {
+    let dir = tempfile::tempdir().unwrap();
+    let listeners = [1, 2, 3].map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let [addr1, addr2, addr3] = listeners.each_ref().map(|listener| listener.local_addr().unwrap().to_string());
+    let [listener1, listener2, listener3] = listeners.map(Listen::Bound);
+    let open = async |id: u64, listen, start| {
+        let mut config = dmux_raft_store::StoreConfig::new(id, dir.path().join(id.to_string()), listen, start);
+        config.timing = common::timing();
+        Store::open(config, Kv::default()).await.unwrap()
+    };
+    let without_third = Start::Bootstrap { members: [(1, addr1.clone()), (2, addr2)].into() };
+    let with_third = Start::Bootstrap { members: [(1, addr1.clone()), (3, addr3)].into() };
+
+    // The first node still waits for the second, so it has no cluster from which it could turn the third away.
+    let first = open(1, listener1, without_third.clone()).await;
+    let third = open(3, listener3, with_third).await;
+    let told = async {
+        while !third.awaited_member().is_some_and(|awaited| awaited.contains("--join")) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    assert!(tokio::time::timeout(SOON, told).await.is_ok(), "{:?}", third.awaited_member());
+
+    let _second = open(2, listener2, without_third).await;
+    first.wait_ready(SOON).await.unwrap();
+    third.shutdown().await;
+
+    let third = open(3, any_port(), Start::Join { seeds: vec![addr1], replaces: None }).await;
+    third.wait_ready(SOON).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn wrong_starts_are_refused_with_a_sentence() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("n");

@@ -286,7 +286,8 @@ impl Breakage<Network> for Fault {
             Self::Blocked(block) => block.names(),
             Self::LinkDown { machine, .. } => names_of(*machine),
             Self::Stopped(daemon) | Self::Frozen(daemon) | Self::Options { daemon, .. } => names_of(daemon.machine),
-            Self::Key { what, .. } if what.starts_with("site.next_hops.upstream.address") => {
+            // Without that key, the controller refuses its file, and so has no next hop to report.
+            Self::Key { what, .. } if what.starts_with("site.next_hops.upstream.address is \"") => {
                 vec!["next hop upstream".into()]
             }
             Self::Commands { what, .. } if what.ends_with("checksums") => vec!["wrong checksums".into()],
@@ -361,7 +362,13 @@ impl Breakage<Network> for Fault {
                     end_controller(network, SPOILT_SITE);
                 }
             }
-            Self::Key { right, .. } => set_file(network, SPOILT_SITE, right),
+            Self::Key { what, right, .. } => {
+                // No file adds a member to a cluster that was founded without it, and the status has to say so.
+                if what.starts_with("cluster.members") && network.status().text.contains("--join instead of") {
+                    network.wipe();
+                }
+                set_file(network, SPOILT_SITE, right);
+            }
             Self::Founders { files, .. } => {
                 for file in files {
                     set_file(network, file.site, &file.right);
