@@ -288,12 +288,17 @@ impl PacketWorker {
         frames
     }
 
-    /// Counts received frames that were lost, and logs unusable ones.
+    /// Counts received frames that were lost, looks for stalls, and logs unusable frames.
     fn count_losses(&mut self) {
         for port in &mut self.rx {
             let losses = port.device.take_losses();
             port.counters.lost(&losses);
+
             port.watch.on_losses(&losses);
+            if port.device.has_stalled_part() {
+                port.counters.is_stalled.store(true, Ordering::Relaxed);
+            }
+
             if let Some(flows) = &mut self.busy_flows {
                 flows.has_losses |= losses.overruns + losses.unusable > 0;
             }

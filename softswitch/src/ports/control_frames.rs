@@ -12,6 +12,7 @@ use dmux_wire::ipv4::{IPV4_LEN, TCP, UDP};
 use dmux_wire::ipv6::{ICMPV6, IPV6_LEN};
 use dmux_wire::{CONTROL_MLI, DMUX_PORT, ShimKind};
 
+use super::watchdog::WatchedPart;
 use super::{Deliver, Receive, RxErrors};
 
 /// The port at which the answers to a gateway's checks of members arrive.
@@ -103,8 +104,14 @@ pub(super) const CLASSES: [Class; 2] = [ROUTED, ON_LINK];
 
 /// A receiving half that reads the ring of one class before all others.
 pub(super) struct ControlFirst {
-    pub control: Box<dyn Receive>,
-    pub others: Box<dyn Receive>,
+    control: WatchedPart,
+    others: WatchedPart,
+}
+
+impl ControlFirst {
+    pub(super) fn new(control: Box<dyn Receive>, others: Box<dyn Receive>) -> Self {
+        Self { control: WatchedPart::new(control), others: WatchedPart::new(others) }
+    }
 }
 
 impl Receive for ControlFirst {
@@ -136,5 +143,9 @@ impl Receive for ControlFirst {
             unusable: control.unusable + others.unusable,
             why: others.why.or(control.why),
         }
+    }
+
+    fn has_stalled_part(&self) -> bool {
+        self.control.has_stalled_part() || self.others.has_stalled_part()
     }
 }

@@ -131,6 +131,13 @@ pub trait Receive: Send {
     fn take_losses(&mut self) -> RxErrors {
         RxErrors { overruns: self.take_kernel_drops(), ..RxErrors::default() }
     }
+
+    /// For a half with several rings: whether one of them has stopped. The worker cannot see that while the others
+    /// deliver frames.
+    #[doc(hidden)]
+    fn has_stalled_part(&self) -> bool {
+        false
+    }
 }
 
 /// Received frames that were lost before the P4 program.

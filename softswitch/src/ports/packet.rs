@@ -80,7 +80,7 @@ impl Receivers {
         for class in CLASSES {
             let control = all.add_socket(interface, index, path, class.slots)?;
             let others = all.halves.remove(0);
-            all.halves.insert(0, Box::new(ControlFirst { control, others }));
+            all.halves.insert(0, Box::new(ControlFirst::new(control, others)));
         }
 
         match fanout::join(interface, &all.sockets) {

@@ -4,11 +4,12 @@
 //! frame has arrived, and that the workers have polled the port since.
 
 use std::mem::{self, MaybeUninit};
+use std::os::fd::RawFd;
 
 use socket2::Socket;
 
-use super::RxErrors;
 use super::carrier::Carrier;
+use super::{Deliver, Receive, RxErrors};
 
 /// A worker's detector for one receiving half: the kernel drops frames for lack of room, yet the half is empty.
 #[derive(Debug, Default)]
@@ -29,6 +30,53 @@ impl DropWatch {
     pub(crate) fn on_poll(&mut self, frames: usize) -> bool {
         self.has_received |= frames > 0;
         mem::take(&mut self.is_suspected) && frames == 0
+    }
+}
+
+/// A part of a receiving half, such as its ring for control frames, with a detector of its own.
+///
+/// Each ring can stall alone. A detector for the whole half would take the keepalives in one ring as a sign that the
+/// ring with the clients' packets works, too.
+pub(super) struct WatchedPart {
+    part: Box<dyn Receive>,
+    watch: DropWatch,
+    has_stalled: bool,
+}
+
+impl WatchedPart {
+    pub(super) fn new(part: Box<dyn Receive>) -> Self {
+        Self { part, watch: DropWatch::default(), has_stalled: false }
+    }
+}
+
+impl Receive for WatchedPart {
+    fn receive(&mut self, budget: usize, deliver: &mut dyn Deliver) -> usize {
+        let frames = self.part.receive(budget, deliver);
+        self.has_stalled |= self.watch.on_poll(frames);
+        frames
+    }
+
+    fn readiness(&self) -> Option<RawFd> {
+        self.part.readiness()
+    }
+
+    fn descriptors(&self) -> Vec<RawFd> {
+        self.part.descriptors()
+    }
+
+    fn clear_error(&mut self) {
+        self.part.clear_error();
+    }
+
+    fn take_losses(&mut self) -> RxErrors {
+        let losses = self.part.take_losses();
+        self.watch.on_losses(&losses);
+        losses
+    }
+
+    fn has_stalled_part(&self) -> bool {
+        // The part may have parts of its own.
+        self.has_stalled || self.part.has_stalled_part()
     }
 }
 

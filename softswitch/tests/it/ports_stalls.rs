@@ -1,6 +1,7 @@
 //! Ports that receive nothing although frames arrive.
 
 use std::fs;
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use dmux_kernel::link::packet_sockets_have_udp_gso;
 use dmux_lab::testing::{inside, ip, wait};
 use dmux_softswitch::Switch;
 use dmux_softswitch::ports::MemoryPort;
+use dmux_wire::ethernet::ARP;
 use socket2::{Domain, SockFilter, SockRef};
 
 use crate::p4runtime_support::*;
@@ -17,7 +19,7 @@ use crate::veth::{Wire, tagged, until};
 const SLOT_BYTES: usize = 2048;
 
 /// The address ranges of this process's receive rings.
-fn rings() -> Vec<std::ops::Range<usize>> {
+fn rings() -> Vec<Range<usize>> {
     let maps = fs::read_to_string("/proc/self/maps").unwrap();
     let ranges =
         maps.lines().filter(|line| line.contains("socket:")).filter_map(|line| line.split(' ').next()?.split_once('-'));
@@ -26,8 +28,8 @@ fn rings() -> Vec<std::ops::Range<usize>> {
 }
 
 /// Gives all slots to neither the kernel nor the worker, as the fault of `tpacket_rcv` does with one.
-fn stop_rings() {
-    for slot in rings().into_iter().flat_map(|ring| ring.step_by(SLOT_BYTES)) {
+fn stop(ring: Range<usize>) {
+    for slot in ring.step_by(SLOT_BYTES) {
         // SAFETY: a slot begins with its status, and an idle port keeps its ring mapped.
         unsafe { std::ptr::with_exposed_provenance_mut::<u32>(slot).write_volatile(libc::TP_STATUS_COPY) };
     }
@@ -60,7 +62,7 @@ fn recovers(far: &Wire, other: &MemoryPort) {
 /// Stalls the only port of this process until it works without a ring.
 pub fn give_up_the_ring(far: &Wire, other: &MemoryPort) {
     for _ in 0..2 {
-        stop_rings();
+        rings().into_iter().for_each(stop);
         recovers(far, other);
     }
     assert_eq!(rings(), []);
@@ -83,6 +85,38 @@ fn a_ring_that_stops_twice_is_given_up() {
         assert_eq!(stalls(&switch), if packet_sockets_have_udp_gso() { 2 } else { 0 });
         assert!(!changes.has_changed().unwrap(), "the port has been down");
     });
+}
+
+/// Stops the ring that `select` picks from those of a port, sorted by size. Then sends both frames until `lost` crosses
+/// the port again, while `passing` keeps another ring busy.
+fn one_ring_recovers(select: fn(&[Range<usize>]) -> Option<&Range<usize>>, lost: &[u8], passing: &[u8]) {
+    let far = Wire::create("a1", 1);
+    let (switch, other) = switch_with("a1", 1);
+    until(&switch, TESTED, true);
+
+    let mut rings = rings();
+    rings.sort_by_key(Range::len);
+    select(&rings).cloned().into_iter().for_each(stop);
+
+    wait("the stopped ring receives again", || {
+        far.send(passing);
+        far.send(lost);
+        std::iter::from_fn(|| other.receive(MOMENT)).find(|frame| frame == lost)
+    });
+    // Older kernels get no ring on a veth pair.
+    assert_eq!(stalls(&switch), u64::from(packet_sockets_have_udp_gso()));
+}
+
+#[test]
+fn control_frames_do_not_hide_that_the_ring_for_data_has_stopped() {
+    let arp = frame(0x0200_0000_0001, ARP, b"control");
+    inside(|| one_ring_recovers(<[_]>::last, &tagged(&[], b"data"), &arp));
+}
+
+#[test]
+fn data_do_not_hide_that_the_ring_for_arp_has_stopped() {
+    let arp = frame(0x0200_0000_0001, ARP, b"control");
+    inside(|| one_ring_recovers(<[_]>::first, &arp, &tagged(&[], b"data")));
 }
 
 #[test]
