@@ -1,7 +1,8 @@
 //! Detection of stalled ports, which receive nothing although frames arrive for them.
 //!
 //! An idle or overloaded port must not be reopened, because that loses frames. So both detectors need a proof that a
-//! frame has arrived, and that the workers have polled the port since.
+//! frame has arrived, and that the workers have polled the port since. [`DropWatch`] takes it from the drops of a
+//! receiving half, or of one of its rings ([`WatchedPart`]), and [`SilenceWatch`] from the interface's count of frames.
 
 use std::mem::{self, MaybeUninit};
 use std::os::fd::RawFd;

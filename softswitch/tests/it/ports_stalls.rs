@@ -9,7 +9,8 @@ use dmux_kernel::link::packet_sockets_have_udp_gso;
 use dmux_lab::testing::{inside, ip, wait};
 use dmux_softswitch::Switch;
 use dmux_softswitch::ports::MemoryPort;
-use dmux_wire::ethernet::ARP;
+use dmux_wire::DMUX_PORT;
+use dmux_wire::ethernet::{ARP, IPV4};
 use socket2::{Domain, SockFilter, SockRef};
 
 use crate::p4runtime_support::*;
@@ -109,8 +110,11 @@ fn one_ring_recovers(select: fn(&[Range<usize>]) -> Option<&Range<usize>>, lost:
 
 #[test]
 fn control_frames_do_not_hide_that_the_ring_for_data_has_stopped() {
-    let arp = frame(0x0200_0000_0001, ARP, b"control");
-    inside(|| one_ring_recovers(<[_]>::last, &tagged(&[], b"data"), &arp));
+    // A datagram to the port of checks shares its ring with the keepalives.
+    let ipv4 = [0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0, 192, 0, 2, 2, 192, 0, 2, 1];
+    let udp = [1, DMUX_PORT + 1, 8, 0].map(u16::to_be_bytes).concat();
+    let check = frame(0x0200_0000_0001, IPV4, &[&ipv4[..], &udp].concat());
+    inside(|| one_ring_recovers(<[_]>::last, &tagged(&[], b"data"), &check));
 }
 
 #[test]

@@ -124,6 +124,10 @@ impl Receive for XdpReceive {
         losses.overruns += self.queues.iter().map(|queue| self.port.queues[*queue].lock().take_drops()).sum::<u64>();
         losses
     }
+
+    fn has_stalled_part(&self) -> bool {
+        self.passed.has_stalled_part()
+    }
 }
 
 /// The transmitting half of one queue.
