@@ -45,6 +45,7 @@ const ADVERTISEMENT: u8 = 136;
 /// Receivers accept neighbour discovery only with this hop limit, which shows that no router has forwarded it.
 const DISCOVERY_HOP_LIMIT: u8 = u8::MAX;
 /// Flags of an advertisement.
+const ROUTER: u8 = 0x80;
 const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;
 /// The multicast group of all nodes on a link, and its MAC address.
@@ -115,7 +116,8 @@ pub(crate) fn solicitation(
 /// An unsolicited advertisement (RFC 4861, 7.2.6), which moves an address to this MAC address in the neighbours'
 /// caches.
 pub fn announcement(own_mac: MacAddr, target: Ipv6Addr) -> Option<Vec<u8>> {
-    let message = discovery_message(ADVERTISEMENT, OVERRIDE, target, TARGET_MAC, own_mac);
+    // The switch's answers have the flag "router", too. Without it, neighbours may drop their routes via this address.
+    let message = discovery_message(ADVERTISEMENT, ROUTER | OVERRIDE, target, TARGET_MAC, own_mac);
     frame(
         [own_mac, ALL_NODES_MAC],
         Ipv6 { hop_limit: DISCOVERY_HOP_LIMIT, ..Ipv6::new(target, ALL_NODES, ICMPV6) },

@@ -32,7 +32,7 @@ enum Usable {
 pub struct Ipv6Resolver {
     pub site: Ipv6Site,
     neighbours: Vec<Neighbour<Ipv6Addr>>,
-    /// Solicitations come from a link-local address, so a router learns nothing from them about the site's addresses.
+    /// Of the site's addresses. A router learns nothing about them from solicitations, whose source is link-local.
     announcements: Announcements<Ipv6Addr>,
 }
 
@@ -223,6 +223,13 @@ mod tests {
 
         assert_eq!(announced(&mut resolver, 21, false), []);
         assert_eq!(announced(&mut resolver, 22, true), announcements_from(OLD_MAC));
+    }
+
+    #[test]
+    fn an_announcement_has_the_flags_router_and_override() {
+        const FLAGS_AT: usize = 14 + 40 + 4;
+        let mut resolver = configured(&Ipv6Resolver::default(), OLD_MAC);
+        assert_eq!(announced(&mut resolver, 0, true)[0].frame[FLAGS_AT], 0xa0);
     }
 
     #[test]
