@@ -276,6 +276,10 @@ fn names_of(machine: Machine) -> Vec<String> {
     }
 }
 
+fn is_missing(mistake: &str) -> bool {
+    mistake.ends_with(" is missing")
+}
+
 fn nft(script: &str) {
     machine::nft(HERE, script).unwrap();
 }
@@ -286,8 +290,8 @@ impl Breakage<Network> for Fault {
             Self::Blocked(block) => block.names(),
             Self::LinkDown { machine, .. } => names_of(*machine),
             Self::Stopped(daemon) | Self::Frozen(daemon) | Self::Options { daemon, .. } => names_of(daemon.machine),
-            // Without that key, the controller refuses its file, and so has no next hop to report.
-            Self::Key { what, .. } if what.starts_with("site.next_hops.upstream.address is \"") => {
+            // A controller refuses a file without that key, and so has no next hop to report.
+            Self::Key { what, .. } if what.starts_with("site.next_hops.upstream.address") && !is_missing(what) => {
                 vec!["next hop upstream".into()]
             }
             Self::Commands { what, .. } if what.ends_with("checksums") => vec!["wrong checksums".into()],
@@ -363,8 +367,10 @@ impl Breakage<Network> for Fault {
                 }
             }
             Self::Key { what, right, .. } => {
-                // No file adds a member to a cluster that was founded without it, and the status has to say so.
-                if what.starts_with("cluster.members") && network.status().text.contains("--join instead of") {
+                // No file adds a member to a cluster that was founded without it. The network starts anew only if the
+                // status names the remedy, `--join`; otherwise it does not recover, and the test fails.
+                let lacks_member = what.starts_with("cluster.members") && is_missing(what);
+                if lacks_member && network.status().text.contains("--join instead of") {
                     network.wipe();
                 }
                 set_file(network, SPOILT_SITE, right);
@@ -377,7 +383,14 @@ impl Breakage<Network> for Fault {
                 network.wipe();
             }
             Self::Disk { index, defect } => network.disks[*index].repair(*defect),
-            Self::Commands { place, repair, .. } => drop(network.shell(*place, repair)),
+            Self::Commands { what, place, repair, .. } => {
+                network.shell(*place, repair);
+                // If BMv2 has started while its interface was down, it runs without that port until its next start.
+                if what == "dmux-port1 is down" {
+                    let switch = daemon_named(network, &format!("the switch of g{SPOILT_SITE}"));
+                    network.daemons[switch.index].process = None;
+                }
+            }
         }
     }
 }
