@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 180
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The test for arm64 makes namespaces and TAP devices.
       options: --privileged --init
     steps:

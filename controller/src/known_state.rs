@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dmux_raft_store::Store;
-use parking_lot::{RwLock, RwLockWriteGuard};
+use parking_lot::{RecursiveRwLock, RecursiveRwLockWriteGuard};
 
 use crate::internal::model::{Model, RegistrationKey};
 use crate::replicated::Replicated;
@@ -26,7 +26,7 @@ pub(crate) struct Overlay {
 pub(crate) struct KnownState {
     store: Store<Replicated>,
     /// `None` while there are no provisional registrations.
-    overlay: Arc<RwLock<Option<Overlay>>>,
+    overlay: Arc<RecursiveRwLock<Option<Overlay>>>,
 }
 
 impl KnownState {
@@ -37,7 +37,7 @@ impl KnownState {
 
     /// Reads the state. It is locked meanwhile, so keep `read` short.
     pub fn read<T>(&self, read: impl FnOnce(&Model) -> T) -> T {
-        match &*self.overlay.read_recursive() {
+        match &*self.overlay.read() {
             Some(overlay) => read(&overlay.model),
             None => self.store.read(|replica| read(replica)),
         }
@@ -45,16 +45,16 @@ impl KnownState {
 
     /// The registrations that only this gateway has.
     pub fn provisional(&self) -> BTreeSet<RegistrationKey> {
-        self.overlay.read_recursive().as_ref().map(|overlay| overlay.provisional.clone()).unwrap_or_default()
+        self.overlay.read().as_ref().map(|overlay| overlay.provisional.clone()).unwrap_or_default()
     }
 
     /// Whether reads show an overlay in place of the replica.
     pub fn has_overlay(&self) -> bool {
-        self.overlay.read_recursive().is_some()
+        self.overlay.read().is_some()
     }
 
     /// Locks the overlay for a change. Reading the state meanwhile would deadlock.
-    pub fn lock_overlay(&self) -> RwLockWriteGuard<'_, Option<Overlay>> {
+    pub fn lock_overlay(&self) -> RecursiveRwLockWriteGuard<'_, Option<Overlay>> {
         self.overlay.write()
     }
 }

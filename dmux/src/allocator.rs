@@ -1,24 +1,17 @@
 //! The binary's allocator, and its choice between speed and a small resident size.
 
-use std::ffi::{c_int, c_long};
+use mimalloc::sys::{mi_option_purge_delay, mi_option_set_default};
 
 /// Allocator for P4Runtime messages, which consist of thousands of small allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// `mi_option_purge_delay` of mimalloc.h: the milliseconds for which freed pages are kept.
-const PURGE_DELAY: c_int = 15;
-
-unsafe extern "C" {
-    /// Changes an option, unless the environment has set it.
-    fn mi_option_set_default(option: c_int, value: c_long);
-}
-
 /// Has freed pages returned to the kernel at once. Otherwise small objects move into the pages that loading a P4 program
 /// has freed, and an idle daemon keeps twice the memory that it uses.
 pub(crate) fn return_freed_pages_at_once() {
+    // Only the default, so that the environment can still set the option.
     // SAFETY: the option exists, and mimalloc reads its value anew at each use.
-    unsafe { mi_option_set_default(PURGE_DELAY, 0) };
+    unsafe { mi_option_set_default(mi_option_purge_delay, 0) };
 }
 
 #[cfg(test)]

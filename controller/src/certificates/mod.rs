@@ -20,11 +20,11 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_tls::internal::crypto_provider;
 use dmux_wire::MacAddr;
 use dmux_wire::text::passphrase_fault;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::ring;
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{CertificateError as Refused, Error as TlsError, InconsistentKeys, RootCertStore};
@@ -170,7 +170,7 @@ pub fn check_pair(certificate: &Pem, key: &Pem, unix: Duration) -> Result<(), Ce
 fn signing_key(key: &Pem) -> Result<Arc<dyn SigningKey>, CertificateError> {
     let private = PrivateKeyDer::from_pem_slice(key.text.as_bytes());
     if let Ok(private) = &private
-        && let Ok(signer) = ring::sign::any_supported_type(private)
+        && let Ok(signer) = rustls::crypto::ring::sign::any_supported_type(private)
     {
         return Ok(signer);
     }
@@ -208,7 +208,7 @@ pub fn check_member(
         roots.add(root).map_err(|error| unusable(authority, error))?;
     }
     let roots = Arc::new(roots);
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let server = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
     let server = server.map_err(|error| unusable(authority, error))?;
     let client = WebPkiClientVerifier::builder_with_provider(roots, provider).build();

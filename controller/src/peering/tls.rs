@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_tls::HANDSHAKE_TIMEOUT;
+use dmux_tls::internal::crypto_provider;
 use dmux_tls::internal::{PendingConnections, Place, Trust, Verifier, handshakes};
-use rustls::crypto::ring;
 use rustls::{ClientConfig, CommonState, Error, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -55,7 +55,7 @@ impl Identity {
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, Error> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let verifier = Arc::new(Verifier(KeyHolder));
         let versions = [&rustls::version::TLS13];
 

@@ -26,7 +26,7 @@ const GAP = { x: 16, y: 36 };
 function pathLengths(count, edges, from) {
   const lengths = new Float64Array(count).fill(Infinity);
   lengths[from] = 0;
-  for (let changed = true; changed; ) {
+  for (let changed = true; changed;) {
     changed = false;
     for (const edge of edges) {
       const [near, far] = lengths[edge[0]] < lengths[edge[1]] ? [edge[0], edge[1]] : [edge[1], edge[0]];

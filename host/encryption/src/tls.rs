@@ -13,13 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_host_base::credentials::Credentials;
+use dmux_tls::internal::crypto_provider;
 use dmux_tls::internal::{Trust, Verifier};
 use parking_lot::Mutex;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256};
-use rustls::crypto::ring::{default_provider, kx_group};
-use rustls::quic::{ClientConnection, Connection, KeyChange, Keys, ServerConnection, Version};
+use rustls::crypto::ring::kx_group;
+use rustls::quic::{ClientConnection, Connection, KeyChange, Keys, ServerConnection, Space, Version};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, Error, ServerConfig, SignatureScheme};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
@@ -72,7 +73,7 @@ fn provider() -> Arc<CryptoProvider> {
     if !has_aes() {
         cipher_suites.reverse();
     }
-    Arc::new(CryptoProvider { cipher_suites, kx_groups: vec![kx_group::X25519], ..default_provider() })
+    Arc::new(CryptoProvider { cipher_suites, kx_groups: vec![kx_group::X25519], ..crypto_provider() })
 }
 
 /// Whether the processor has instructions for AES.
@@ -154,8 +155,8 @@ impl Initiator {
 
         // TLS requires separate calls for the ServerHello and for the messages that QUIC encrypts.
         let (server_hello, rest) = split_first_message(answer).ok_or(HandshakeError::Incomplete)?;
-        connection.read_hs(server_hello)?;
-        connection.read_hs(rest)?;
+        connection.read_hs_in_space(server_hello, Space::Initial)?;
+        connection.read_hs_in_space(rest, Space::Handshake)?;
 
         let mut finished = Vec::new();
         let keys = packet_keys(&mut connection, &mut finished)?;
@@ -196,7 +197,7 @@ impl Responder {
     ) -> Result<Self, HandshakeError> {
         let [_, parameters @ ..] = id.to_be_bytes();
         let mut connection = Connection::from(ServerConnection::new(config, Version::V1, parameters.to_vec())?);
-        connection.read_hs(client_hello)?;
+        connection.read_hs_in_space(client_hello, Space::Initial)?;
         let mut answer = Vec::new();
         let keys = packet_keys(&mut connection, &mut answer)?;
         Ok(Self { connection: connection.into(), session: Session::new(id, keys, now), answer })
@@ -209,7 +210,7 @@ impl Responder {
 
     /// Handles the client's last messages.
     pub(super) fn complete(mut self, finished: &[u8]) -> Result<Session, HandshakeError> {
-        self.connection.read_hs(finished)?;
+        self.connection.read_hs_in_space(finished, Space::Handshake)?;
         if self.connection.is_handshaking() { Err(HandshakeError::Incomplete) } else { Ok(self.session) }
     }
 }

@@ -276,7 +276,8 @@ mod tests {
 
     #[test]
     fn a_path_or_an_url_is_a_check_by_http() {
-        let plain = HttpRequest { tls: false, host: None, port: None, path: "/".into(), expect: vec![200..=399] };
+        let success = 200..=399;
+        let plain = HttpRequest { tls: false, host: None, port: None, path: "/".into(), expect: vec![success] };
         assert_eq!(http("http", None), plain);
         assert_eq!(http("http:/up?all=1", None), HttpRequest { path: "/up?all=1".into(), ..plain.clone() });
         let named = HttpRequest { tls: true, host: Some("example.org".into()), port: Some(8443), ..plain };

@@ -5,10 +5,13 @@ use std::io;
 use std::net::IpAddr;
 
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressMessageBuffer, CacheInfo};
+use netlink_packet_route::address::{AddressAttribute, AddressCacheInfo, AddressFlags, AddressHeader, AddressMessage};
 
 use crate::netlink::{self, IfExists, Netlink};
 use crate::prefix::{Family, Prefix};
+
+/// Length of `struct ifaddrmsg`, which the attributes follow.
+const HEADER_LEN: usize = 8;
 
 /// An address with the length of its network. On a point-to-point link it is the address of the other end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,11 +34,10 @@ pub fn all() -> io::Result<Vec<InterfaceAddress>> {
 
 /// `None` for the address of another family.
 fn parse(payload: &[u8]) -> Option<InterfaceAddress> {
-    let message = AddressMessageBuffer::new_checked(payload).ok()?;
-    Family::parse(message.family())?;
-    let attribute = message.attributes().map_while(Result::ok).find(|one| one.kind() == libc::IFA_ADDRESS)?;
-    let address = netlink::ip_address(attribute.value())?;
-    Some(InterfaceAddress { address, prefix_length: message.prefix_len(), interface: message.index() })
+    let header = AddressHeader::parse(payload).ok()?;
+    Family::parse(header.family.into())?;
+    let address = netlink::ip_address(netlink::attribute(payload, HEADER_LEN, libc::IFA_ADDRESS)?)?;
+    Some(InterfaceAddress { address, prefix_length: header.prefix_len, interface: header.index })
 }
 
 /// An address to add to an interface, or to remove from it.
@@ -113,16 +115,16 @@ impl Assignment {
     fn whole_message(&self) -> AddressMessage {
         let mut message = self.message();
         if let Some(lifetimes) = self.lifetimes {
-            let mut info = CacheInfo::default();
+            let mut info = AddressCacheInfo::default();
             info.ifa_valid = lifetimes.valid_s;
             info.ifa_preferred = lifetimes.preferred_s;
             message.attributes.push(AddressAttribute::CacheInfo(info));
         }
 
         let mut flags = AddressFlags::empty();
-        flags.set(AddressFlags::Nodad, self.skips_duplicate_detection);
-        flags.set(AddressFlags::Managetempaddr, self.has_temporary_addresses);
-        flags.set(AddressFlags::Noprefixroute, self.has_no_route);
+        flags.set(AddressFlags::NoDad, self.skips_duplicate_detection);
+        flags.set(AddressFlags::ManageTempAddr, self.has_temporary_addresses);
+        flags.set(AddressFlags::NoPrefixRoute, self.has_no_route);
         if !flags.is_empty() {
             message.attributes.push(AddressAttribute::Flags(flags));
         }
@@ -150,7 +152,7 @@ mod tests {
             ..Assignment::new(Prefix::new(address, 64), 5)
         };
 
-        let bytes = netlink::encode(&RouteNetlinkMessage::NewAddress(assignment.whole_message()), 0);
+        let bytes = netlink::encode(&RouteNetlinkMessage::NewAddress(assignment.whole_message()), 0).unwrap();
         assert_eq!(bytes.len(), 16 + 8 + 20 + 20 + 8);
         assert_eq!(bytes[16..24], [&[10, 64, 0, 0][..], &5_u32.to_ne_bytes()].concat());
         assert_eq!(bytes[28..44], address.octets());

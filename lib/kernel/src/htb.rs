@@ -6,9 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use netlink_packet_core::DefaultNla;
-use netlink_packet_route::RouteNetlinkMessage::{
-    DelQueueDiscipline, DelTrafficClass, NewQueueDiscipline, NewTrafficClass,
-};
+use netlink_packet_route::RouteNetlinkMessage::{DelClass, DelQdisc, NewClass, NewQdisc};
 use netlink_packet_route::tc::{TcAttribute, TcMessage, TcOption};
 
 use crate::link::Link;
@@ -70,7 +68,7 @@ impl Htb {
         let global = [TC_HTB_PROTOVER, RATE_TO_QUANTUM, default_class.into(), 0, 0].map(u32::to_ne_bytes).concat();
         let mut root = htb.root_message();
         root.attributes = with_options(vec![DefaultNla::new(TCA_HTB_INIT, global)]);
-        htb.socket.create(&NewQueueDiscipline(root), IfExists::Fail)?;
+        htb.socket.create(&NewQdisc(root), IfExists::Fail)?;
         Ok(htb)
     }
 
@@ -91,11 +89,11 @@ impl Htb {
             DefaultNla::new(TCA_HTB_RATE64, rate.to_ne_bytes().into()),
             DefaultNla::new(TCA_HTB_CEIL64, ceiling.to_ne_bytes().into()),
         ]);
-        self.socket.create(&NewTrafficClass(message), IfExists::AddBeside)
+        self.socket.create(&NewClass(message), IfExists::AddBeside)
     }
 
     pub fn remove_class(&self, class: u16, parent: u16) -> io::Result<()> {
-        self.socket.change(&DelTrafficClass(self.class_message(class, parent)))
+        self.socket.change(&DelClass(self.class_message(class, parent)))
     }
 
     /// Gives a class without children another queue than its FIFO, such as "fq_codel".
@@ -103,7 +101,7 @@ impl Htb {
         // With handle 0, the kernel chooses one.
         let mut message = self.message(0, class_id(self.major, class));
         message.attributes = vec![TcAttribute::Kind(kind.into())];
-        self.socket.create(&NewQueueDiscipline(message), IfExists::AddBeside)
+        self.socket.create(&NewQdisc(message), IfExists::AddBeside)
     }
 
     /// The name of the interface, if another program has replaced this queueing discipline. Another HTB goes unnoticed.
@@ -114,7 +112,7 @@ impl Htb {
 
     /// Removes the root queueing discipline. The kernel refuses that if it has another handle.
     fn remove(&self) {
-        let _ = self.socket.change(&DelQueueDiscipline(self.root_message()));
+        let _ = self.socket.change(&DelQdisc(self.root_message()));
     }
 
     fn root_message(&self) -> TcMessage {

@@ -6,11 +6,8 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::net::UnixDatagram;
 use std::sync::LazyLock;
 
-use netlink_packet_core::NlasIterator;
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, LinkMessageBuffer,
-};
+use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 
 use crate::netlink::{self, IfExists, Netlink, text};
 use crate::route::Lookup;
@@ -112,7 +109,7 @@ impl VethPair<'_> {
             LinkAttribute::NetNsFd(self.peer_namespace.as_raw_fd()),
         ];
 
-        let veth = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)))];
+        let veth = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(vec![InfoVeth::Peer(peer)]))];
         let mut own = LinkMessage::default();
         own.attributes =
             vec![LinkAttribute::IfName(self.name.into()), LinkAttribute::Mtu(self.mtu), LinkAttribute::LinkInfo(veth)];
@@ -128,7 +125,7 @@ pub fn remove(socket: &Netlink, index: u32) -> io::Result<()> {
 /// Sets an interface up, with ARP turned off.
 pub fn set_up_without_arp(socket: &Netlink, index: u32) -> io::Result<()> {
     let mut link = message(index);
-    link.header.flags = LinkFlags::Up | LinkFlags::Noarp;
+    link.header.flags = LinkFlags::Up | LinkFlags::NoArp;
     link.header.change_mask = link.header.flags;
     socket.change(&RouteNetlinkMessage::NewLink(link))
 }
@@ -190,14 +187,11 @@ fn query(index: u32) -> RouteNetlinkMessage {
 }
 
 fn attribute<T>(payload: &[u8], kind: u16, parse: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
-    let link = LinkMessageBuffer::new_checked(payload).ok()?;
-    let found = link.attributes().map_while(Result::ok).find(|attribute| attribute.kind() == kind)?;
-    parse(found.value())
+    parse(netlink::attribute(payload, size_of::<libc::ifinfomsg>(), kind)?)
 }
 
 fn kind(link_info: &[u8]) -> Option<String> {
-    let mut attributes = NlasIterator::new(link_info).map_while(Result::ok);
-    text(attributes.find(|attribute| attribute.kind() == libc::IFLA_INFO_KIND)?.value())
+    text(netlink::attribute(link_info, 0, libc::IFLA_INFO_KIND)?)
 }
 
 #[cfg(test)]

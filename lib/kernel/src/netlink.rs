@@ -1,4 +1,4 @@
-//! Netlink sockets (netlink(7)) for the messages of `netlink-packet-route`, and for any other `NetlinkSerializable`.
+//! Netlink sockets (netlink(7)) for the messages of `netlink-packet-route`, and for any other `NetlinkMessagePayload`.
 //!
 //! Answers are returned unparsed, and callers parse only the parts that they need. The library's parser of whole
 //! messages fails on a single attribute that it misreads, such as one of a newer kernel, and allocates for each route
@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use netlink_packet_core::{
     Emitable, ErrorBuffer, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST,
-    NLMSG_ALIGNTO, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NetlinkHeader, NetlinkSerializable, Parseable,
+    NetlinkBuffer, NetlinkHeader, NetlinkMessagePayload, NlasIterator,
 };
-use netlink_packet_route::link::{LinkHeader, LinkMessageBuffer};
-use netlink_packet_route::route::{RouteHeader, RouteMessageBuffer};
+use netlink_packet_route::link::LinkHeader;
+use netlink_packet_route::route::RouteHeader;
 use rustix::net::netlink::SocketAddrNetlink;
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -22,6 +22,12 @@ use socket2::{Domain, Protocol, Socket, Type};
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Length of the kernel's longest datagram in a dump.
 const MAX_DATAGRAM: usize = 32 * 1024;
+/// Messages begin at multiples of this length.
+const NLMSG_ALIGNTO: usize = 4;
+/// The type of the message with the result of a request.
+pub const NLMSG_ERROR: u16 = libc::NLMSG_ERROR as u16;
+/// The type of the message that ends a dump.
+pub const NLMSG_DONE: u16 = libc::NLMSG_DONE as u16;
 
 /// What the kernel does with a new object if it has one with the same key, such as a route to the same destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,18 +57,18 @@ impl Netlink {
     }
 
     /// Sends a request that adds an object, and returns the kernel's error.
-    pub(crate) fn create(&self, message: &impl NetlinkSerializable, if_exists: IfExists) -> io::Result<()> {
+    pub(crate) fn create(&self, message: &impl NetlinkMessagePayload, if_exists: IfExists) -> io::Result<()> {
         let conflict = match if_exists {
             IfExists::Fail => NLM_F_EXCL,
             IfExists::AddBeside => 0,
             IfExists::Replace => NLM_F_REPLACE,
         };
-        self.request(&encode(message, NLM_F_ACK | NLM_F_CREATE | conflict))
+        self.request(&encode(message, NLM_F_ACK | NLM_F_CREATE | conflict)?)
     }
 
     /// Sends a request that changes or removes an object, and returns the kernel's error.
-    pub(crate) fn change(&self, message: &impl NetlinkSerializable) -> io::Result<()> {
-        self.request(&encode(message, NLM_F_ACK))
+    pub(crate) fn change(&self, message: &impl NetlinkMessagePayload) -> io::Result<()> {
+        self.request(&encode(message, NLM_F_ACK)?)
     }
 
     /// Sends [encoded](encode) messages, of which one has `NLM_F_ACK`, and returns the kernel's error.
@@ -71,8 +77,8 @@ impl Netlink {
     }
 
     /// Sends a query for one object, and returns the payload of the answer.
-    pub fn get(&self, query: &impl NetlinkSerializable) -> io::Result<Vec<u8>> {
-        let answer = self.exchange(&encode(query, 0))?;
+    pub fn get(&self, query: &impl NetlinkMessagePayload) -> io::Result<Vec<u8>> {
+        let answer = self.exchange(&encode(query, 0)?)?;
         let message = messages(&answer).next().ok_or_else(invalid_answer)?;
         if message.message_type() == NLMSG_ERROR {
             return Err(error_of(message.payload()).unwrap_or_else(invalid_answer));
@@ -82,8 +88,8 @@ impl Netlink {
 
     /// Sends a query for all objects of a kind, and passes the payload of each to `each`. The memory in use is one
     /// datagram, however many objects there are.
-    pub fn dump(&self, query: &impl NetlinkSerializable, mut each: impl FnMut(&[u8])) -> io::Result<()> {
-        (&self.0).write_all(&encode(query, NLM_F_DUMP))?;
+    pub fn dump(&self, query: &impl NetlinkMessagePayload, mut each: impl FnMut(&[u8])) -> io::Result<()> {
+        (&self.0).write_all(&encode(query, NLM_F_DUMP)?)?;
         let mut datagram = vec![0; MAX_DATAGRAM];
         loop {
             let length = (&self.0).read(&mut datagram)?;
@@ -114,35 +120,38 @@ pub fn subscribe(subsystem: c_int, groups: u32) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// The bytes of a request, with `NLM_F_REQUEST` and these flags.
-pub fn encode(message: &impl NetlinkSerializable, flags: u16) -> Vec<u8> {
+/// The bytes of a request, with `NLM_F_REQUEST` and these flags. Fails if an attribute is too long for netlink.
+pub fn encode(message: &impl NetlinkMessagePayload, flags: u16) -> io::Result<Vec<u8>> {
+    let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
+    let mut payload = Vec::new();
+    message.emit(&mut payload).map_err(invalid)?;
+
     let mut header = NetlinkHeader::default();
-    let mut bytes = vec![0; header.buffer_len() + message.buffer_len()];
-    header.length = bytes.len() as u32;
+    header.length = (NetlinkHeader::LEN + payload.len()) as u32;
     header.message_type = message.message_type();
     header.flags = NLM_F_REQUEST | flags;
-    header.emit(&mut bytes);
-    message.serialize(&mut bytes[header.buffer_len()..]);
-    bytes
+
+    let mut bytes = Vec::new();
+    header.emit(&mut bytes).map_err(invalid)?;
+    bytes.extend(payload);
+    Ok(bytes)
 }
 
 /// The fixed part of a route's payload (`struct rtmsg`).
 pub(crate) fn route_header(payload: &[u8]) -> io::Result<RouteHeader> {
-    let header = RouteMessageBuffer::new_checked(payload).and_then(|buffer| RouteHeader::parse(&buffer));
-    header.map_err(|_| invalid_answer())
+    RouteHeader::parse(payload).map_err(|_| invalid_answer())
 }
 
 /// The fixed part of a link's payload (`struct ifinfomsg`).
 pub(crate) fn link_header(payload: &[u8]) -> io::Result<LinkHeader> {
-    let header = LinkMessageBuffer::new_checked(payload).and_then(|buffer| LinkHeader::parse(&buffer));
-    header.map_err(|_| invalid_answer())
+    LinkHeader::parse(payload).map_err(|_| invalid_answer())
 }
 
 /// The messages of a datagram, until the first invalid one.
 pub fn messages(mut datagram: &[u8]) -> impl Iterator<Item = NetlinkBuffer<&[u8]>> {
     std::iter::from_fn(move || {
-        let message = NetlinkBuffer::new_checked(datagram).ok()?;
-        let length = (message.length() as usize).next_multiple_of(NLMSG_ALIGNTO.into());
+        let message = NetlinkBuffer::new(datagram).ok()?;
+        let length = (message.length() as usize).next_multiple_of(NLMSG_ALIGNTO);
         datagram = datagram.get(length..).unwrap_or_default();
         Some(message)
     })
@@ -150,7 +159,20 @@ pub fn messages(mut datagram: &[u8]) -> impl Iterator<Item = NetlinkBuffer<&[u8]
 
 /// The type of a message, such as `RTM_DELROUTE`, from its header alone.
 pub fn message_type(header: &[u8; size_of::<libc::nlmsghdr>()]) -> u16 {
-    NetlinkBuffer::new(header).message_type()
+    const AT: usize = std::mem::offset_of!(libc::nlmsghdr, nlmsg_type);
+    u16::from_ne_bytes([header[AT], header[AT + 1]])
+}
+
+/// The type and the value of each attribute after the first `skipped` bytes. None of them if one is malformed. The
+/// types are without the flags for nesting and byte order, which differ between kernels.
+pub fn attributes(bytes: &[u8], skipped: usize) -> impl Iterator<Item = (u16, &[u8])> {
+    let all = NlasIterator::new(bytes.get(skipped..).unwrap_or_default());
+    all.into_iter().flatten().map(|attribute| (attribute.kind_bare(), attribute.value()))
+}
+
+/// The value of the first of these [`attributes`] that has this type.
+pub(crate) fn attribute(bytes: &[u8], skipped: usize, kind: u16) -> Option<&[u8]> {
+    attributes(bytes, skipped).find(|(found, _)| *found == kind).map(|(_, value)| value)
 }
 
 /// The value of an attribute with an address of either family.
@@ -183,8 +205,8 @@ fn acknowledgement(answer: &[u8]) -> io::Result<()> {
 
 /// The error in the payload of `NLMSG_ERROR`. `None` for success.
 fn error_of(payload: &[u8]) -> Option<io::Error> {
-    let Ok(error) = ErrorBuffer::new_checked(payload) else { return Some(invalid_answer()) };
-    error.code().map(|code| io::Error::from_raw_os_error(code.get().saturating_neg()))
+    let Ok(error) = ErrorBuffer::new(payload, 0) else { return Some(invalid_answer()) };
+    (error.code() != 0).then(|| io::Error::from_raw_os_error(error.code().saturating_neg()))
 }
 
 pub(crate) fn invalid_answer() -> io::Error {
@@ -193,6 +215,7 @@ pub(crate) fn invalid_answer() -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use netlink_packet_core::DefaultMessage;
     use netlink_packet_route::RouteNetlinkMessage;
     use netlink_packet_route::link::{LinkFlags, LinkMessage};
 
@@ -201,18 +224,8 @@ mod tests {
     const LOOPBACK: u32 = 1;
 
     /// A message of any type, with an error code as its payload.
-    struct Answer(u16, i32);
-
-    impl NetlinkSerializable for Answer {
-        fn message_type(&self) -> u16 {
-            self.0
-        }
-        fn buffer_len(&self) -> usize {
-            size_of::<i32>()
-        }
-        fn serialize(&self, buffer: &mut [u8]) {
-            buffer.copy_from_slice(&self.1.to_ne_bytes());
-        }
+    fn answer(kind: u16, code: i32) -> Vec<u8> {
+        encode(&DefaultMessage::new(kind, code.to_ne_bytes().into()), 0).unwrap()
     }
 
     fn link_query(index: u32) -> RouteNetlinkMessage {
@@ -223,13 +236,25 @@ mod tests {
 
     #[test]
     fn only_an_error_message_is_an_answer() {
-        let refused = encode(&Answer(NLMSG_ERROR, -libc::EEXIST), 0);
+        let refused = answer(NLMSG_ERROR, -libc::EEXIST);
         assert_eq!(acknowledgement(&refused).unwrap_err().raw_os_error(), Some(libc::EEXIST));
-        acknowledgement(&encode(&Answer(NLMSG_ERROR, 0), 0)).unwrap();
-        let route = encode(&Answer(libc::RTM_NEWROUTE, 0), 0);
+        acknowledgement(&answer(NLMSG_ERROR, 0)).unwrap();
+        let route = answer(libc::RTM_NEWROUTE, 0);
         for invalid in [&route[..], &refused[..19]] {
             assert_eq!(acknowledgement(invalid).unwrap_err().kind(), io::ErrorKind::InvalidData);
         }
+    }
+
+    #[test]
+    fn the_type_of_an_attribute_has_no_flags() {
+        let nested = [4_u16.to_ne_bytes(), (7 | netlink_packet_core::NLA_F_NESTED).to_ne_bytes()].concat();
+        assert_eq!(attribute(&nested, 0, 7), Some(&[][..]));
+    }
+
+    #[test]
+    fn the_type_of_a_message_is_read_without_its_payload() {
+        let route = answer(libc::RTM_DELROUTE, 0);
+        assert_eq!(message_type(route.first_chunk().unwrap()), libc::RTM_DELROUTE);
     }
 
     #[test]

@@ -2,13 +2,14 @@
 
 use std::io;
 
-use netlink_packet_core::NlasIterator;
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::tc::{TcMessage, TcMessageBuffer};
+use netlink_packet_route::tc::{TcHeader, TcMessage};
 
 use crate::htb::{TC_H_ROOT, TCA_HTB_PARMS, TCA_HTB_RATE64};
-use crate::netlink::Netlink;
+use crate::netlink::{self, Netlink};
 
+/// Length of `struct tcmsg`, which the attributes follow.
+const HEADER_LEN: usize = 20;
 /// Of linux/rtnetlink.h.
 const TCA_OPTIONS: u16 = 2;
 const TCA_STATS: u16 = 3;
@@ -32,7 +33,7 @@ impl RootQdisc {
     /// Those of this thread's network namespace.
     pub fn all() -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
-        let query = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
+        let query = RouteNetlinkMessage::GetQdisc(TcMessage::default());
         Netlink::for_routing()?.dump(&query, |payload| all.extend(Self::parse(payload)))?;
         Ok(all)
     }
@@ -40,7 +41,7 @@ impl RootQdisc {
     /// The rate of one of its classes in bytes per second, if it is an HTB and has that class.
     pub fn htb_rate(&self, minor: u16) -> Option<u64> {
         let class = u32::from(self.handle) << 16 | u32::from(minor);
-        let query = RouteNetlinkMessage::GetTrafficClass(TcMessage::with_index(self.interface));
+        let query = RouteNetlinkMessage::GetClass(TcMessage::with_index(self.interface));
         let mut rate = None;
         let netlink = Netlink::for_routing().ok()?;
         netlink.dump(&query, |payload| rate = rate.or(parse_htb_rate(payload, class))).ok()?;
@@ -48,24 +49,24 @@ impl RootQdisc {
     }
 
     fn parse(payload: &[u8]) -> Option<Self> {
-        let qdisc = TcMessageBuffer::new_checked(payload).ok().filter(|qdisc| qdisc.parent() == TC_H_ROOT)?;
-        let stats = qdisc.attributes().map_while(Result::ok).find(|attribute| attribute.kind() == TCA_STATS)?;
-        let drops = u32::from_ne_bytes(*stats.value().get(DROPS..)?.first_chunk()?);
-        Some(Self { interface: qdisc.index(), handle: (qdisc.handle() >> 16) as u16, drops })
+        let qdisc = TcHeader::parse(payload).ok().filter(|qdisc| u32::from(qdisc.parent) == TC_H_ROOT)?;
+        let stats = netlink::attribute(payload, HEADER_LEN, TCA_STATS)?;
+        let drops = u32::from_ne_bytes(*stats.get(DROPS..)?.first_chunk()?);
+        Some(Self { interface: qdisc.index, handle: qdisc.handle.major, drops })
     }
 }
 
 /// `None` if the message is about another class.
 fn parse_htb_rate(payload: &[u8], class: u32) -> Option<u64> {
-    let message = TcMessageBuffer::new_checked(payload).ok().filter(|message| message.handle() == class)?;
-    let options = message.attributes().map_while(Result::ok).find(|attribute| attribute.kind() == TCA_OPTIONS)?;
+    TcHeader::parse(payload).ok().filter(|header| u32::from(header.handle) == class)?;
+    let options = netlink::attribute(payload, HEADER_LEN, TCA_OPTIONS)?;
 
     let mut rate = None;
-    for option in NlasIterator::new(options.value()).map_while(Result::ok) {
-        match option.kind() {
-            TCA_HTB_PARMS => rate = Some(u32::from_ne_bytes(*option.value().get(HTB_RATE..)?.first_chunk()?).into()),
+    for (kind, value) in netlink::attributes(options, 0) {
+        match kind {
+            TCA_HTB_PARMS => rate = Some(u32::from_ne_bytes(*value.get(HTB_RATE..)?.first_chunk()?).into()),
             // Present only if the rate does not fit the other field.
-            TCA_HTB_RATE64 => return Some(u64::from_ne_bytes(*option.value().first_chunk()?)),
+            TCA_HTB_RATE64 => return Some(u64::from_ne_bytes(*value.first_chunk()?)),
             _ => {}
         }
     }

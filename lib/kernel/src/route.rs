@@ -4,12 +4,13 @@ use std::io;
 use std::net::IpAddr;
 
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::route::{
-    RouteAttribute, RouteFlags, RouteMessage, RouteMessageBuffer, RouteScope, RouteType,
-};
+use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteScope, RouteType};
 
-use crate::netlink::{self, IfExists, Netlink, invalid_answer};
+use crate::netlink::{self, IfExists, Netlink};
 use crate::prefix::{Family, Prefix};
+
+/// Length of `struct rtmsg`, which the attributes follow.
+const HEADER_LEN: usize = 12;
 
 /// The table of ordinary routes, and the one with the machine's own addresses, which the kernel searches first.
 pub const MAIN_TABLE: u32 = libc::RT_TABLE_MAIN as u32;
@@ -97,7 +98,7 @@ impl Route {
     pub fn remove_listed(&self, socket: &Netlink) -> io::Result<()> {
         let mut message = self.message();
         // These two match any.
-        message.header.scope = RouteScope::NoWhere;
+        message.header.scope = RouteScope::Nowhere;
         message.header.kind = RouteType::Unspec;
         socket.change(&RouteNetlinkMessage::DelRoute(message))
     }
@@ -130,23 +131,22 @@ impl Route {
 
     /// `None` for the routes of other protocols, whose attributes are not read: a table may have a million of them.
     fn parse(payload: &[u8], protocol: Protocol) -> Option<Self> {
-        let message = RouteMessageBuffer::new_checked(payload).ok()?;
-        if message.protocol() != protocol.0 {
+        let header = netlink::route_header(payload).ok()?;
+        if u8::from(header.protocol) != protocol.0 {
             return None;
         }
 
         // A default route has no attribute with its destination.
-        let mut route = Self::new(Prefix::all(Family::parse(message.address_family())?), protocol);
-        route.destination.length = message.destination_prefix_length();
-        route.table = message.table().into();
-        route.has_link_scope = RouteScope::from(message.scope()) == RouteScope::Link;
+        let mut route = Self::new(Prefix::all(Family::parse(header.address_family.into())?), protocol);
+        route.destination.length = header.destination_prefix_length;
+        route.table = header.table.into();
+        route.has_link_scope = header.scope == RouteScope::Link;
 
-        for attribute in message.attributes().map_while(Result::ok) {
-            let value = attribute.value();
-            match attribute.kind() {
+        for (kind, value) in netlink::attributes(payload, HEADER_LEN) {
+            match kind {
                 libc::RTA_DST => route.destination.address = netlink::ip_address(value)?,
                 libc::RTA_SRC => {
-                    route.source = Some(Prefix::new(netlink::ip_address(value)?, message.source_prefix_length()));
+                    route.source = Some(Prefix::new(netlink::ip_address(value)?, header.source_prefix_length));
                 }
                 libc::RTA_OIF => route.interface = netlink::number(value),
                 libc::RTA_GATEWAY => route.gateway = netlink::ip_address(value),
@@ -232,12 +232,11 @@ impl Lookup {
             is_redirected: header.flags.contains(redirected),
         };
 
-        let message = RouteMessageBuffer::new_checked(&answer[..]).map_err(|_| invalid_answer())?;
-        for attribute in message.attributes().map_while(Result::ok) {
-            match attribute.kind() {
-                libc::RTA_OIF => found.interface = netlink::number(attribute.value()),
-                libc::RTA_PREFSRC => found.source = netlink::ip_address(attribute.value()),
-                libc::RTA_GATEWAY => found.gateway = netlink::ip_address(attribute.value()),
+        for (kind, value) in netlink::attributes(&answer, HEADER_LEN) {
+            match kind {
+                libc::RTA_OIF => found.interface = netlink::number(value),
+                libc::RTA_PREFSRC => found.source = netlink::ip_address(value),
+                libc::RTA_GATEWAY => found.gateway = netlink::ip_address(value),
                 libc::RTA_MULTIPATH => found.is_multipath = true,
                 _ => {}
             }
@@ -282,7 +281,7 @@ mod tests {
     fn request(route: &Route, more: &[RouteAttribute]) -> Vec<u8> {
         let mut message = route.message();
         message.attributes.splice(..0, more.iter().cloned());
-        netlink::encode(&RouteNetlinkMessage::NewRoute(message), 0)
+        netlink::encode(&RouteNetlinkMessage::NewRoute(message), 0).unwrap()
     }
 
     /// rtnetlink(7): `struct rtmsg`.

@@ -3,11 +3,14 @@
 use std::io;
 
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RuleMessageBuffer};
+use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleHeader, RuleMessage};
 
 use crate::netlink::{self, IfExists, Netlink};
 use crate::prefix::{Family, Prefix};
 use crate::route::Protocol;
+
+/// Length of `struct fib_rule_hdr`, which the attributes follow.
+const HEADER_LEN: usize = 12;
 
 /// Attributes of linux/fib_rules.h.
 const FRA_DST: u16 = 1;
@@ -92,7 +95,7 @@ impl Rule {
         let attributes = &mut message.attributes;
         attributes.extend(self.source.map(|source| RuleAttribute::Source(source.address)));
         attributes.extend(self.destination.map(|destination| RuleAttribute::Destination(destination.address)));
-        attributes.extend(self.interface.clone().map(RuleAttribute::Iifname));
+        attributes.extend(self.interface.clone().map(RuleAttribute::IifName));
         attributes.extend(self.mark.map(RuleAttribute::FwMark));
         attributes.extend(self.priority.map(RuleAttribute::Priority));
         attributes.push(RuleAttribute::Protocol(self.protocol.0.into()));
@@ -102,27 +105,27 @@ impl Rule {
                 header.action = RuleAction::ToTable;
                 attributes.push(RuleAttribute::Table(table));
             }
-            Action::Blackhole => header.action = RuleAction::Blackhole,
+            Action::Blackhole => header.action = RuleAction::BlackHole,
             Action::Other(number) => header.action = number.into(),
         }
         message
     }
 
     fn parse(payload: &[u8]) -> Option<Self> {
-        let message = RuleMessageBuffer::new_checked(payload).ok()?;
-        let action = match RuleAction::from(message.action()) {
-            RuleAction::ToTable => Action::Lookup(message.table().into()),
-            RuleAction::Blackhole => Action::Blackhole,
-            _ => Action::Other(message.action()),
+        let header = RuleHeader::parse(payload).ok()?;
+        let action = match header.action {
+            RuleAction::ToTable => Action::Lookup(header.table.into()),
+            RuleAction::BlackHole => Action::Blackhole,
+            other => Action::Other(other.into()),
         };
         // Kernels before 4.17 list no protocol.
-        let mut rule = Self { protocol: Protocol::UNSPECIFIED, ..Self::new(Family::parse(message.family())?, action) };
+        let mut rule =
+            Self { protocol: Protocol::UNSPECIFIED, ..Self::new(Family::parse(header.family.into())?, action) };
 
-        for attribute in message.attributes().map_while(Result::ok) {
-            let value = attribute.value();
-            match attribute.kind() {
-                FRA_SRC => rule.source = Some(Prefix::new(netlink::ip_address(value)?, message.src_len())),
-                FRA_DST => rule.destination = Some(Prefix::new(netlink::ip_address(value)?, message.dst_len())),
+        for (kind, value) in netlink::attributes(payload, HEADER_LEN) {
+            match kind {
+                FRA_SRC => rule.source = Some(Prefix::new(netlink::ip_address(value)?, header.src_len)),
+                FRA_DST => rule.destination = Some(Prefix::new(netlink::ip_address(value)?, header.dst_len)),
                 FRA_IIFNAME => rule.interface = netlink::text(value),
                 FRA_FWMARK => rule.mark = netlink::number(value),
                 FRA_PRIORITY => rule.priority = netlink::number(value),
@@ -155,7 +158,7 @@ mod tests {
         ];
 
         for rule in rules {
-            let bytes = netlink::encode(&RouteNetlinkMessage::NewRule(rule.message()), 0);
+            let bytes = netlink::encode(&RouteNetlinkMessage::NewRule(rule.message()), 0).unwrap();
             let message = netlink::messages(&bytes).next().unwrap();
             assert_eq!(Rule::parse(message.payload()), Some(rule));
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 
-use netlink_packet_core::NetlinkSerializable;
+use netlink_packet_core::{EmitWriter, Emitable, EncodeError, NetlinkMessagePayload};
 
 use crate::netlink::Netlink;
 
@@ -15,8 +15,6 @@ pub(crate) const TCP_ESTABLISHED: u8 = 1;
 const TCP_CLOSE_WAIT: u8 = 8;
 const TCP_LISTEN: u8 = 10;
 
-/// The length of `struct inet_diag_req_v2`.
-const QUERY_LEN: usize = 56;
 /// The places of the fields of `struct inet_diag_msg`.
 const FAMILY_AT: usize = 0;
 const STATE_AT: usize = 1;
@@ -112,20 +110,18 @@ struct Query {
     remote: SocketAddr,
 }
 
-impl NetlinkSerializable for Query {
+impl NetlinkMessagePayload for Query {
     fn message_type(&self) -> u16 {
         SOCK_DIAG_BY_FAMILY
     }
+}
 
-    fn buffer_len(&self) -> usize {
-        QUERY_LEN
-    }
-
-    fn serialize(&self, buffer: &mut [u8]) {
+impl Emitable for Query {
+    fn emit_value(&self, query: &mut EmitWriter<'_>) -> Result<(), EncodeError> {
         let family = if self.local.ip().to_canonical().is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
         let any_interface = 0_u32;
 
-        let mut query = vec![family as u8, libc::IPPROTO_TCP as u8, 0, 0];
+        query.extend([family as u8, libc::IPPROTO_TCP as u8, 0, 0]);
         query.extend(self.states.to_ne_bytes());
         query.extend(self.local.port().to_be_bytes());
         query.extend(self.remote.port().to_be_bytes());
@@ -133,7 +129,7 @@ impl NetlinkSerializable for Query {
         query.extend(padded(self.remote.ip()));
         query.extend(any_interface.to_ne_bytes());
         query.extend(NO_COOKIE);
-        buffer.copy_from_slice(&query);
+        Ok(())
     }
 }
 

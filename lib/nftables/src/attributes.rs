@@ -5,20 +5,16 @@
 
 use std::ffi::c_int;
 
-use netlink_packet_core::NlasIterator;
+use dmux_kernel::netlink;
 
 /// The attributes of a message, or those inside another attribute.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Attributes<'a>(pub &'a [u8]);
 
 impl<'a> Attributes<'a> {
-    /// The kind and the value of each attribute, up to the first malformed one.
+    /// The kind and the value of each attribute. None of them if one is malformed.
     pub fn all(self) -> impl Iterator<Item = (u16, &'a [u8])> {
-        NlasIterator::new(self.0).map_while(Result::ok).map(|attribute| {
-            let kind = attribute.kind();
-            let length = usize::from(attribute.length());
-            (kind, &attribute.into_inner()[netlink_packet_core::NLA_HEADER_SIZE..length])
-        })
+        netlink::attributes(self.0, 0)
     }
 
     /// The value of the first attribute of this kind.

@@ -6,9 +6,7 @@
 
 use std::ffi::c_int;
 
-use netlink_packet_core::DefaultNla;
-
-use super::message::{nested, number, text};
+use super::message::{Attribute, nested, number, text};
 use super::nf_tables::*;
 
 /// The register that the expressions of a rule use.
@@ -59,7 +57,7 @@ pub enum Expression<'a> {
 
 impl Expression<'_> {
     /// The expression as an element of a rule's list.
-    pub(crate) fn attribute(self) -> DefaultNla {
+    pub(crate) fn attribute(self) -> Attribute {
         match self {
             Self::Meta(key) => expression("meta", &[register(NFTA_META_DREG), number(NFTA_META_KEY, key)]),
             Self::Conntrack(key) => expression("ct", &[register(NFTA_CT_DREG), number(NFTA_CT_KEY, key)]),
@@ -93,7 +91,7 @@ impl Expression<'_> {
             Self::SetTcpOption { kind, offset, length } => expression(
                 "exthdr",
                 &[
-                    DefaultNla::new(NFTA_EXTHDR_TYPE, vec![kind]),
+                    Attribute::Value(NFTA_EXTHDR_TYPE, vec![kind]),
                     number(NFTA_EXTHDR_OFFSET, offset),
                     number(NFTA_EXTHDR_LEN, length),
                     number(NFTA_EXTHDR_OP, NFT_EXTHDR_OP_TCPOPT),
@@ -108,7 +106,7 @@ impl Expression<'_> {
 }
 
 /// Loads bytes at an offset from the start of a header, which `base` selects.
-fn payload(base: c_int, offset: c_int, length: c_int) -> DefaultNla {
+fn payload(base: c_int, offset: c_int, length: c_int) -> Attribute {
     let attributes = [
         register(NFTA_PAYLOAD_DREG),
         number(NFTA_PAYLOAD_BASE, base),
@@ -119,7 +117,7 @@ fn payload(base: c_int, offset: c_int, length: c_int) -> DefaultNla {
 }
 
 /// Decides about the packet, by loading a code such as `NF_DROP` into the verdict register.
-fn verdict(code: c_int) -> DefaultNla {
+fn verdict(code: c_int) -> Attribute {
     let verdict = nested(NFTA_DATA_VERDICT, &[number(NFTA_VERDICT_CODE, code)]);
     let data = nested(NFTA_IMMEDIATE_DATA, &[verdict]);
     expression("immediate", &[number(NFTA_IMMEDIATE_DREG, libc::NFT_REG_VERDICT), data])
@@ -127,22 +125,22 @@ fn verdict(code: c_int) -> DefaultNla {
 
 /// Loads a `result` of the lookup of a route. The `flags` say which of the packet's addresses and devices are looked
 /// up.
-fn route_lookup(result: c_int, flags: c_int) -> DefaultNla {
+fn route_lookup(result: c_int, flags: c_int) -> Attribute {
     let attributes = [register(NFTA_FIB_DREG), number(NFTA_FIB_RESULT, result), number(NFTA_FIB_FLAGS, flags)];
     expression("fib", &attributes)
 }
 
 /// An attribute that names [`REGISTER`].
-fn register(kind: u16) -> DefaultNla {
+fn register(kind: u16) -> Attribute {
     number(kind, REGISTER)
 }
 
 /// An attribute with a constant.
-fn value(kind: u16, bytes: &[u8]) -> DefaultNla {
-    nested(kind, &[DefaultNla::new(NFTA_DATA_VALUE, bytes.to_vec())])
+fn value(kind: u16, bytes: &[u8]) -> Attribute {
+    nested(kind, &[Attribute::Value(NFTA_DATA_VALUE, bytes.to_vec())])
 }
 
 /// An expression of the kind that the kernel knows by this name.
-fn expression(name: &str, attributes: &[DefaultNla]) -> DefaultNla {
+fn expression(name: &str, attributes: &[Attribute]) -> Attribute {
     nested(NFTA_LIST_ELEM, &[text(NFTA_EXPR_NAME, name), nested(NFTA_EXPR_DATA, attributes)])
 }

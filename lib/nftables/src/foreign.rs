@@ -9,13 +9,11 @@ use std::io::{self, Read, Write};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use dmux_kernel::netlink::{self, Netlink};
-use netlink_packet_core::{
-    DefaultNla, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_MULTIPART, NLMSG_DONE, NLMSG_ERROR,
-};
+use dmux_kernel::netlink::{self, NLMSG_DONE, NLMSG_ERROR, Netlink};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_MULTIPART};
 
 use super::attributes::{Attributes, until_terminator};
-use super::message::{batch, command, text};
+use super::message::{Attribute, batch, command, text};
 use super::nf_tables::*;
 use super::selector::{self, Selector};
 use super::table::Rule;
@@ -112,14 +110,14 @@ fn query(request: &[u8], mut each: impl FnMut(c_int, Attributes<'_>)) -> io::Res
 /// A number that each change of the ruleset raises.
 pub fn generation() -> io::Result<c_int> {
     let mut id = None;
-    query(&command(libc::NFT_MSG_GETGEN, libc::AF_UNSPEC, 0, &[]), |_, answer| id = answer.number(NFTA_GEN_ID))?;
+    query(&command(libc::NFT_MSG_GETGEN, libc::AF_UNSPEC, 0, &[])?, |_, answer| id = answer.number(NFTA_GEN_ID))?;
     id.ok_or(io::ErrorKind::InvalidData.into())
 }
 
 /// The base chains that filter IP packets.
 pub fn chains() -> io::Result<Vec<Chain>> {
     let mut all = Vec::new();
-    query(&command(libc::NFT_MSG_GETCHAIN, libc::AF_UNSPEC, NLM_F_DUMP, &[]), |family, chain| {
+    query(&command(libc::NFT_MSG_GETCHAIN, libc::AF_UNSPEC, NLM_F_DUMP, &[])?, |family, chain| {
         let is_for_ip = [libc::NFPROTO_IPV4, libc::NFPROTO_IPV6, libc::NFPROTO_INET].contains(&family);
         if is_for_ip
             && chain.text(NFTA_CHAIN_TYPE) == "filter"
@@ -155,8 +153,8 @@ impl Chain {
     }
 
     /// The rules of the table or chain that these attributes name.
-    fn read_rules(&self, place: &[DefaultNla]) -> io::Result<Vec<ForeignRule>> {
-        let request = command(libc::NFT_MSG_GETRULE, self.family, NLM_F_DUMP, place);
+    fn read_rules(&self, place: &[Attribute]) -> io::Result<Vec<ForeignRule>> {
+        let request = command(libc::NFT_MSG_GETRULE, self.family, NLM_F_DUMP, place)?;
         let mut rules = Vec::new();
         query(&request, |_, rule| rules.push(parse_rule(rule)))?;
         Ok(rules)
@@ -168,7 +166,7 @@ impl Chain {
         let name = [text(NFTA_SET_ELEM_LIST_TABLE, &self.table), text(NFTA_SET_ELEM_LIST_SET, set)];
         let mut firsts = Vec::new();
         let mut ends = Vec::new();
-        query(&command(libc::NFT_MSG_GETSETELEM, self.family, NLM_F_DUMP, &name), |_, answer| {
+        query(&command(libc::NFT_MSG_GETSETELEM, self.family, NLM_F_DUMP, &name)?, |_, answer| {
             for (_, element) in answer.nested(NFTA_SET_ELEM_LIST_ELEMENTS).all() {
                 let element = Attributes(element);
                 let flags = element.number(NFTA_SET_ELEM_FLAGS).unwrap_or_default();
@@ -194,7 +192,7 @@ impl Chain {
     pub fn table_mentions(&self, word: &str) -> io::Result<bool> {
         let table = [text(NFTA_RULE_TABLE, &self.table)];
         let mut is_found = false;
-        query(&command(libc::NFT_MSG_GETRULE, self.family, NLM_F_DUMP, &table), |_, rule| {
+        query(&command(libc::NFT_MSG_GETRULE, self.family, NLM_F_DUMP, &table)?, |_, rule| {
             is_found |= rule.0.windows(word.len()).any(|bytes| bytes == word.as_bytes());
         })?;
         Ok(is_found)
@@ -203,7 +201,7 @@ impl Chain {
     /// Changes the chain `name` in this chain's table, in one transaction. Deletes the rules with the `old` handles,
     /// and adds the `new` rules with their comments: in front of the rule with the handle `before`, or else at the end.
     pub fn replace(&self, name: &str, old: &[u64], new: &[(Rule, String)], before: Option<u64>) -> io::Result<()> {
-        let handle = |kind, handle: u64| DefaultNla::new(kind, handle.to_be_bytes().into());
+        let handle = |kind, handle: u64| Attribute::Value(kind, handle.to_be_bytes().into());
         let chain = vec![text(NFTA_RULE_TABLE, &self.table), text(NFTA_RULE_CHAIN, name)];
 
         let mut changes = Vec::new();
@@ -229,9 +227,9 @@ impl Chain {
 
         let mut messages = Vec::new();
         for change in &changes {
-            messages.extend(command(change.kind, self.family, change.flags, &change.attributes));
+            messages.extend(command(change.kind, self.family, change.flags, &change.attributes)?);
         }
-        Netlink::open(libc::NETLINK_NETFILTER)?.request(&batch(&messages))
+        Netlink::open(libc::NETLINK_NETFILTER)?.request(&batch(&messages)?)
     }
 }
 
@@ -239,13 +237,13 @@ impl Chain {
 struct Change {
     kind: c_int,
     flags: u16,
-    attributes: Vec<DefaultNla>,
+    attributes: Vec<Attribute>,
 }
 
 /// The user data of a rule with a comment: its type, its length, and its terminated text.
-fn comment_attribute(comment: &str) -> DefaultNla {
+fn comment_attribute(comment: &str) -> Attribute {
     let length = comment.len() as u8 + 1;
-    DefaultNla::new(NFTA_RULE_USERDATA, [&[COMMENT, length], comment.as_bytes(), &[0]].concat())
+    Attribute::Value(NFTA_RULE_USERDATA, [&[COMMENT, length], comment.as_bytes(), &[0]].concat())
 }
 
 fn parse_rule(attributes: Attributes<'_>) -> ForeignRule {

@@ -4,9 +4,9 @@
 use std::ffi::c_int;
 
 use dmux_wire::Ipv4Prefix;
-use netlink_packet_core::DefaultNla;
 
 use super::expression::Expression;
+use super::message::Attribute;
 
 /// The places of `saddr` and `daddr` in `struct iphdr`, and of the ports in a TCP or UDP header.
 const SOURCE_AT: c_int = 12;
@@ -37,7 +37,7 @@ pub enum Match<'a> {
 
 impl Match<'_> {
     /// The encoded expressions.
-    pub(super) fn attributes(self) -> Vec<DefaultNla> {
+    pub(super) fn attributes(self) -> Vec<Attribute> {
         let incoming = Expression::Meta(libc::NFT_META_IIFNAME);
         let outgoing = Expression::Meta(libc::NFT_META_OIFNAME);
         let port = |offset| Expression::TransportHeader { offset, length: 2 };
@@ -64,12 +64,12 @@ fn whole_name(name: &str) -> Vec<u8> {
 }
 
 /// Loads a value, and compares as many bytes of it as `value` has.
-fn equals(load: Expression<'_>, value: &[u8]) -> Vec<DefaultNla> {
+fn equals(load: Expression<'_>, value: &[u8]) -> Vec<Attribute> {
     vec![load.attribute(), Expression::Compare(libc::NFT_CMP_EQ, value).attribute()]
 }
 
 /// Compares the leading bits of the address at this offset in the IPv4 header.
-fn in_prefix(offset: c_int, prefix: Ipv4Prefix) -> Vec<DefaultNla> {
+fn in_prefix(offset: c_int, prefix: Ipv4Prefix) -> Vec<Attribute> {
     let mask = u32::MAX.unbounded_shl(u32::BITS - u32::from(prefix.length()));
     let mut attributes = vec![Expression::NetworkHeader { offset, length: 4 }.attribute()];
     attributes.extend(equals(Expression::Mask(mask.to_be_bytes()), &prefix.address().octets()));

@@ -7,11 +7,11 @@ use std::ffi::c_int;
 use std::io;
 
 use dmux_kernel::netlink::Netlink;
-use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL};
 
 use super::expression::Expression;
 use super::matches::Match;
-use super::message::{batch, command, nested, number, text};
+use super::message::{Attribute, batch, command, nested, number, text};
 use super::nf_tables::*;
 
 /// The packets that a rule applies to.
@@ -55,9 +55,9 @@ impl Hook {
     }
 }
 
-/// The encoded expressions of a rule.
+/// The expressions of a rule.
 #[derive(Debug)]
-pub struct Rule(pub(crate) DefaultNla);
+pub struct Rule(pub(crate) Attribute);
 
 impl Rule {
     /// The rule with these steps.
@@ -96,21 +96,21 @@ impl OwnedRule {
         // and would not load while an owned table has the same name.
         let name = format!("{name}-{:08x}", rand::random::<u32>());
         let socket = Netlink::open(libc::NETLINK_NETFILTER)?;
-        socket.request(&batch(&new_table(&name, NFT_TABLE_F_OWNER, hook, rules)))?;
+        socket.request(&batch(&new_table(&name, NFT_TABLE_F_OWNER, hook, rules)?)?)?;
         Ok(Self { _socket: socket })
     }
 }
 
 /// Adds a table that outlasts the process, with at least one rule. It atomically replaces a table of the same name.
 pub fn replace_table(name: &str, hook: Hook, rules: &[Rule]) -> io::Result<()> {
-    let mut messages = delete_table(name, hook, 0);
-    messages.extend(new_table(name, 0, hook, rules));
-    Netlink::open(libc::NETLINK_NETFILTER)?.request(&batch(&messages))
+    let mut messages = delete_table(name, hook, 0)?;
+    messages.extend(new_table(name, 0, hook, rules)?);
+    Netlink::open(libc::NETLINK_NETFILTER)?.request(&batch(&messages)?)
 }
 
 /// Removes a table of [`replace_table`] if it exists.
 pub fn remove_table(name: &str, hook: Hook) -> io::Result<()> {
-    let request = batch(&delete_table(name, hook, NLM_F_ACK));
+    let request = batch(&delete_table(name, hook, NLM_F_ACK)?)?;
     match Netlink::open(libc::NETLINK_NETFILTER).and_then(|socket| socket.request(&request)) {
         // A kernel without nftables has no tables.
         Err(error) if matches!(error.raw_os_error(), Some(libc::EPROTONOSUPPORT | libc::EOPNOTSUPP)) => Ok(()),
@@ -119,16 +119,16 @@ pub fn remove_table(name: &str, hook: Hook) -> io::Result<()> {
 }
 
 /// The messages that delete a table. They create it first, because a missing table would fail the whole batch.
-fn delete_table(name: &str, hook: Hook, flags: u16) -> Vec<u8> {
+fn delete_table(name: &str, hook: Hook, flags: u16) -> io::Result<Vec<u8>> {
     let family = hook.chain().family;
     let table = [text(NFTA_TABLE_NAME, name)];
-    let mut messages = command(libc::NFT_MSG_NEWTABLE, family, NLM_F_CREATE, &table);
-    messages.extend(command(libc::NFT_MSG_DELTABLE, family, flags, &table));
-    messages
+    let mut messages = command(libc::NFT_MSG_NEWTABLE, family, NLM_F_CREATE, &table)?;
+    messages.extend(command(libc::NFT_MSG_DELTABLE, family, flags, &table)?);
+    Ok(messages)
 }
 
 /// The messages that create a table with one chain.
-fn new_table(name: &str, table_flags: c_int, hook: Hook, rules: &[Rule]) -> Vec<u8> {
+fn new_table(name: &str, table_flags: c_int, hook: Hook, rules: &[Rule]) -> io::Result<Vec<u8>> {
     let BaseChain { family, hook_number, name: chain_name } = hook.chain();
     // With this priority, the chain runs after connection tracking.
     let attachment = [number(NFTA_HOOK_HOOKNUM, hook_number), number(NFTA_HOOK_PRIORITY, libc::NF_IP_PRI_MANGLE)];
@@ -140,16 +140,16 @@ fn new_table(name: &str, table_flags: c_int, hook: Hook, rules: &[Rule]) -> Vec<
         text(NFTA_CHAIN_TYPE, hook.chain_type()),
     ];
 
-    let create = |kind, flags, attributes: &[DefaultNla]| command(kind, family, NLM_F_CREATE | flags, attributes);
-    let mut messages = create(libc::NFT_MSG_NEWTABLE, NLM_F_EXCL, &table);
-    messages.extend(create(libc::NFT_MSG_NEWCHAIN, NLM_F_EXCL, &chain));
+    let create = |kind, flags, attributes: &[Attribute]| command(kind, family, NLM_F_CREATE | flags, attributes);
+    let mut messages = create(libc::NFT_MSG_NEWTABLE, NLM_F_EXCL, &table)?;
+    messages.extend(create(libc::NFT_MSG_NEWCHAIN, NLM_F_EXCL, &chain)?);
     for (n, Rule(expressions)) in rules.iter().enumerate() {
         let rule = [text(NFTA_RULE_TABLE, name), text(NFTA_RULE_CHAIN, chain_name), expressions.clone()];
         // Only the first answer is read: an error, or else the acknowledgement of the last rule.
         let acknowledge = if n + 1 == rules.len() { NLM_F_ACK } else { 0 };
-        messages.extend(create(libc::NFT_MSG_NEWRULE, NLM_F_APPEND | acknowledge, &rule));
+        messages.extend(create(libc::NFT_MSG_NEWRULE, NLM_F_APPEND | acknowledge, &rule)?);
     }
-    messages
+    Ok(messages)
 }
 
 #[cfg(test)]
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn the_batch_creates_a_table_a_chain_and_its_rules() {
         let rules = [Expression::Accept, Expression::Drop].map(|verdict| Rule::new(&[verdict]));
-        let batch = batch(&new_table("dmux", NFT_TABLE_F_OWNER, Hook::Prerouting, &rules));
+        let batch = batch(&new_table("dmux", NFT_TABLE_F_OWNER, Hook::Prerouting, &rules).unwrap()).unwrap();
         let kinds: Vec<_> = netlink::messages(&batch).map(|message| message.message_type()).collect();
         assert_eq!(kinds, [0x10, 0xa00, 0xa03, 0xa06, 0xa06, 0x11]);
     }

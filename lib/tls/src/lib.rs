@@ -5,6 +5,7 @@ mod compat;
 mod files;
 mod handshakes;
 mod pending;
+mod provider;
 mod recheck;
 mod refusal_reason;
 mod refusals;
@@ -18,7 +19,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::Stream;
 use parking_lot::RwLock;
-use rustls::crypto::ring;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
@@ -31,6 +31,7 @@ pub use tokio_rustls::server::TlsStream;
 
 pub use files::{FileWatch, follow};
 use pending::{PendingConnections, Place};
+use provider::crypto_provider;
 pub use refusals::Refusals;
 
 #[doc(hidden)]
@@ -41,6 +42,7 @@ pub use compat::*;
 pub mod internal {
     pub use crate::handshakes::handshakes;
     pub use crate::pending::{PendingConnections, Place};
+    pub use crate::provider::crypto_provider;
     pub use crate::recheck::{IsRevoked, Recheck};
     pub use crate::servers::Servers;
     pub use crate::verifier::{Trust, Verifier};
@@ -165,7 +167,7 @@ impl Acceptor {
 }
 
 fn config(identity: &TlsIdentity) -> Result<Arc<ServerConfig>, Unusable> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let builder = match &identity.client_ca_pem {
         None => builder.with_no_client_auth(),
@@ -185,7 +187,7 @@ fn config(identity: &TlsIdentity) -> Result<Arc<ServerConfig>, Unusable> {
 fn client_verifier(authorities: &[u8]) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>, Unusable> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates("clients' CA", authorities)?);
-    Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(ring::default_provider())).build()?)
+    Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(crypto_provider())).build()?)
 }
 
 fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Unusable> {

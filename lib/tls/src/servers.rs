@@ -6,10 +6,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::ring;
 use rustls::{CertificateError, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
+use crate::provider::crypto_provider;
 use crate::recheck::IsRevoked;
 use crate::verifier::{Trust, Verifier};
 use crate::{Unusable, certificates};
@@ -36,7 +36,7 @@ impl Servers {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates("servers' CA", authorities)?);
         Ok(Arc::new(Verifier(Server {
-            web: WebPkiServerVerifier::builder_with_provider(roots.into(), ring::default_provider().into()).build()?,
+            web: WebPkiServerVerifier::builder_with_provider(roots.into(), crypto_provider().into()).build()?,
             name: name.to_owned().try_into().map_err(|_| Error::General(format!("{name:?} is not a DNS name")))?,
             address: address.to_owned(),
             all: self.clone(),

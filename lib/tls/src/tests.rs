@@ -48,7 +48,7 @@ impl Authority {
     fn client(&self, own: Option<(CertificateDer<'static>, KeyPair)>) -> TlsConnector {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.der().clone()).unwrap();
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(Arc::new(crypto_provider()));
         let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
         let config = match own {
             None => builder.with_no_client_auth(),

@@ -3,10 +3,12 @@
 use std::fmt;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{ring, verify_tls13_signature};
+use rustls::crypto::verify_tls13_signature;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use crate::provider::crypto_provider;
 
 /// The rules by which the other side is accepted. Certificates are in DER.
 pub trait Trust: Send + Sync {
@@ -17,12 +19,12 @@ pub trait Trust: Send + Sync {
 
     /// Verifies that the other side has the certificate's key. The default accepts the schemes of TLS 1.3.
     fn verify_signature(message: &[u8], certificate: &[u8], signed: &DigitallySignedStruct) -> Result<(), Error> {
-        let algorithms = ring::default_provider().signature_verification_algorithms;
+        let algorithms = crypto_provider().signature_verification_algorithms;
         verify_tls13_signature(message, &certificate.into(), signed, &algorithms).map(drop)
     }
 
     fn schemes() -> Vec<SignatureScheme> {
-        ring::default_provider().signature_verification_algorithms.supported_schemes()
+        crypto_provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use dmux_kernel::file::{Access, Replacement, create_directories};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RecursiveRwLock, RwLock};
 
 use super::checkpoint::{self, Records};
 use super::confirmed::Confirmed;
@@ -31,7 +31,7 @@ const KEY_JOURNAL: &[u8] = b"j";
 pub struct SledEngine {
     dir: PathBuf,
     /// The file lock on the directory, which is read-locked during each call. `None`: the engine is closed.
-    lock: RwLock<Option<File>>,
+    lock: RecursiveRwLock<Option<File>>,
     memory: RwLock<Memory>,
     /// Locked during a sync.
     disk: Mutex<Disk>,
@@ -93,7 +93,7 @@ impl SledEngine {
         let (memory, last_journal) = load(dir).map_err(|e| StoreError::of_engine(e, OpenStep::Read, dir))?;
         Ok(SledEngine {
             dir: dir.to_owned(),
-            lock: RwLock::new(Some(lock)),
+            lock: RecursiveRwLock::new(Some(lock)),
             memory: RwLock::new(memory),
             disk: Mutex::new(Disk { last_journal, ..Disk::default() }),
         })
@@ -107,7 +107,7 @@ impl SledEngine {
 
     /// Runs `work` unless the engine is closed, and keeps it open meanwhile.
     fn while_open<T>(&self, work: impl FnOnce() -> Result<T, EngineError>) -> Result<T, EngineError> {
-        let lock = self.lock.read_recursive();
+        let lock = self.lock.read();
         if lock.is_none() {
             return Err(EngineError::Closed);
         }

@@ -180,7 +180,7 @@ impl Line {
         let earliest = now.saturating_sub(catch_up);
         let latest = now + lead(rank);
         let taken = |free_at: u64| if free_at <= latest { Some(free_at.max(earliest) + duration) } else { None };
-        self.word(port::FREE_AT).fetch_update(Relaxed, Relaxed, taken).is_ok()
+        self.word(port::FREE_AT).try_update(Relaxed, Relaxed, taken).is_ok()
     }
 }
 

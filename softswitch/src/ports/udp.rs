@@ -57,7 +57,7 @@ impl Receive for UdpReceive {
             // SAFETY: as above.
             let mut messages: [libc::mmsghdr; BATCH] = unsafe { mem::zeroed() };
             for ((message, iovec), buffer) in
-                messages.iter_mut().zip(&mut iovecs).zip(self.buffers.chunks_exact_mut(MAX_FRAME)).take(want)
+                messages.iter_mut().zip(&mut iovecs).zip(self.buffers.as_chunks_mut::<MAX_FRAME>().0).take(want)
             {
                 iovec.iov_base = buffer.as_mut_ptr().cast();
                 iovec.iov_len = MAX_FRAME;
@@ -78,7 +78,7 @@ impl Receive for UdpReceive {
             // either case.
             let Ok(got @ 1..) = usize::try_from(got) else { break };
             deliver.arrived();
-            let filled = messages.iter().zip(self.buffers.chunks_exact(MAX_FRAME)).take(got);
+            let filled = messages.iter().zip(self.buffers.as_chunks::<MAX_FRAME>().0).take(got);
             let frames = filled.map(|(message, buffer)| &buffer[..(message.msg_len as usize).min(MAX_FRAME)]);
             let frames = frames.filter(|frame| !frame.is_empty());
             let mut coming = frames.clone();

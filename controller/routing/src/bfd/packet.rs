@@ -100,7 +100,7 @@ impl Packet {
             interval(self.desired_min_tx),
             interval(self.required_min_rx),
         ];
-        for (to, word) in bytes[4..].chunks_exact_mut(4).zip(words) {
+        for (to, word) in bytes[4..].as_chunks_mut::<4>().0.iter_mut().zip(words) {
             to.copy_from_slice(&word.to_be_bytes());
         }
         bytes

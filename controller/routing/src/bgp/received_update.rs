@@ -139,7 +139,7 @@ impl<'a> Attributes<'a> {
                 .collect(),
             med: self.med,
             local_pref: self.local_pref,
-            communities: self.communities.chunks_exact(4).filter_map(|chunk| Reader(chunk).u32()).collect(),
+            communities: self.communities.as_chunks::<4>().0.iter().filter_map(|chunk| Reader(chunk).u32()).collect(),
         })
     }
 }

@@ -276,7 +276,7 @@ mod tests {
         let name = own_name("answers");
         let mut requests = listen::<Answers>(Daemon::Client, &name);
         let daemon = tokio::spawn(async move {
-            for number in 1.. {
+            for number in 1..u32::MAX {
                 let reply = requests.next().await;
                 // The receiver is dropped only if the test has failed.
                 let _ = reply.send(Answers { number, is_measuring: number < 3 });

@@ -34,7 +34,7 @@ impl ReceivedBatch {
             // Unlike `resize`, this touches no page, so only the buffers in use take memory.
             self.buffers = vec![0; BATCH_SIZE * MAX_PAYLOAD];
         }
-        let mut chunks = self.buffers.chunks_exact_mut(MAX_PAYLOAD);
+        let mut chunks = self.buffers.as_chunks_mut::<MAX_PAYLOAD>().0.iter_mut().map(|chunk| &mut chunk[..]);
         let mut buffers: [_; BATCH_SIZE] = std::array::from_fn(|_| IoSliceMut::new(chunks.next().unwrap_or_default()));
 
         // The batch is empty if the call fails.

@@ -10,6 +10,7 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_tls::internal::crypto_provider;
 use dmux_tls::internal::{Trust, Verifier};
 use http_body_util::BodyExt;
 use hyper::Request;
@@ -17,7 +18,6 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
 use hyper_util::rt::TokioIo;
-use rustls::crypto::ring;
 use rustls::{ClientConfig, DigitallySignedStruct};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -163,7 +163,7 @@ impl std::fmt::Debug for TlsClient {
 
 impl TlsClient {
     pub(super) fn new() -> Result<Self, rustls::Error> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .dangerous()

@@ -4,9 +4,7 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
 use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
-use netlink_packet_route::RouteNetlinkMessage::{
-    self, DelQueueDiscipline, DelTrafficFilter, GetTrafficFilter, NewQueueDiscipline, NewTrafficFilter,
-};
+use netlink_packet_route::RouteNetlinkMessage::{self, DelFilter, DelQdisc, GetFilter, NewFilter, NewQdisc};
 use netlink_packet_route::tc::{TcAttribute, TcMessage, TcOption};
 
 use super::assembler::Instruction;
@@ -118,7 +116,7 @@ fn classifier_place(interface: i32) -> TcMessage {
 
 /// Adds an object. Returns false if it exists.
 fn create(netlink: &Netlink, message: &RouteNetlinkMessage) -> io::Result<bool> {
-    match netlink.request(&encode(message, NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL)) {
+    match netlink.request(&encode(message, NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL)?) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
         Err(error) => Err(error),
@@ -129,7 +127,7 @@ impl IngressClassifier {
     /// Attaches a program to an interface of this thread's network namespace.
     pub fn attach(program: &Program, interface: i32) -> io::Result<Self> {
         let netlink = Netlink::open(libc::NETLINK_ROUTE)?;
-        let is_new_qdisc = create(&netlink, &NewQueueDiscipline(qdisc(interface)))?;
+        let is_new_qdisc = create(&netlink, &NewQdisc(qdisc(interface)))?;
         // From here on, a failure removes the qdisc again.
         let mut classifier = Self { netlink, interface, owns_qdisc: is_new_qdisc };
 
@@ -140,10 +138,10 @@ impl IngressClassifier {
             option(TCA_BPF_NAME, b"dmux\0"),
             option(TCA_BPF_FLAGS, &TCA_BPF_FLAG_ACT_DIRECT.to_ne_bytes()),
         ]));
-        let filter = NewTrafficFilter(filter);
+        let filter = NewFilter(filter);
         if !create(&classifier.netlink, &filter)? {
             classifier.owns_qdisc = true;
-            classifier.netlink.request(&encode(&filter, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE))?;
+            classifier.netlink.request(&encode(&filter, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE)?)?;
         }
         Ok(classifier)
     }
@@ -153,7 +151,7 @@ impl IngressClassifier {
         for parent in [CLSACT_INGRESS, CLSACT_EGRESS] {
             let mut query = TcMessage::with_index(self.interface);
             query.header.parent = parent.into();
-            self.netlink.dump(&GetTrafficFilter(query), |_| is_found = true)?;
+            self.netlink.dump(&GetFilter(query), |_| is_found = true)?;
         }
         Ok(is_found)
     }
@@ -162,11 +160,11 @@ impl IngressClassifier {
 impl Drop for IngressClassifier {
     fn drop(&mut self) {
         // The interface may be gone.
-        let _ = self.netlink.request(&encode(&DelTrafficFilter(classifier_place(self.interface)), NLM_F_ACK));
+        let _ = self.netlink.change(&DelFilter(classifier_place(self.interface)));
 
         // While the qdisc exists, `tc qdisc add … ingress` fails.
         if self.owns_qdisc && matches!(self.has_other_filters(), Ok(false)) {
-            let _ = self.netlink.request(&encode(&DelQueueDiscipline(qdisc(self.interface)), NLM_F_ACK));
+            let _ = self.netlink.change(&DelQdisc(qdisc(self.interface)));
         }
     }
 }

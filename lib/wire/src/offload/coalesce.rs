@@ -384,7 +384,7 @@ impl OpenPacket {
         };
         header[..2].copy_from_slice(&[NEEDS_CSUM, kind]);
         let fields = [payload, self.size, transport, self.segment.checksum() - transport];
-        for (field, value) in header[2..].chunks_exact_mut(2).zip(fields) {
+        for (field, value) in header[2..].as_chunks_mut::<2>().0.iter_mut().zip(fields) {
             field.copy_from_slice(&(value as u16).to_ne_bytes());
         }
     }

@@ -5,11 +5,12 @@
 use std::io;
 use std::sync::Arc;
 
+use dmux_tls::internal::crypto_provider;
 use dmux_tls::internal::{Trust, Verifier};
 use ed25519_dalek::{Signature, SigningKey, VerifyingKey};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::ring::{default_provider, sign};
+use rustls::crypto::ring::sign;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::AlwaysResolvesServerRawPublicKeys;
 use rustls::sign::CertifiedKey;
@@ -40,7 +41,7 @@ fn certified(key: &SigningKey) -> io::Result<Arc<CertifiedKey>> {
 /// admit it. That ticket is a secret in the listener's address, and has nothing to do with TLS's session tickets.
 pub fn server(key: &SigningKey) -> io::Result<QuicServerConfig> {
     let builder =
-        rustls::ServerConfig::builder_with_provider(default_provider().into()).with_protocol_versions(&[&TLS13]);
+        rustls::ServerConfig::builder_with_provider(crypto_provider().into()).with_protocol_versions(&[&TLS13]);
     let mut config = builder
         .map_err(io::Error::other)?
         .with_client_cert_verifier(Arc::new(Verifier(Expected::AnyDialler)))
@@ -53,7 +54,7 @@ pub fn server(key: &SigningKey) -> io::Result<QuicServerConfig> {
 /// A dialler's settings, which accept only the key of this name.
 pub fn client(key: &SigningKey, listener: Name) -> io::Result<QuicClientConfig> {
     let builder =
-        rustls::ClientConfig::builder_with_provider(default_provider().into()).with_protocol_versions(&[&TLS13]);
+        rustls::ClientConfig::builder_with_provider(crypto_provider().into()).with_protocol_versions(&[&TLS13]);
     let mut config = builder
         .map_err(io::Error::other)?
         .dangerous()

@@ -27,7 +27,7 @@ pub(super) fn unaligned_access() -> MemFlagsData {
 /// cranelift merges equal reads, omits unused ones, and moves the others to their first use. That use is after the
 /// check of the frame's length, and no read is hoisted above the check, because this code has no loops.
 pub(super) fn movable_frame_read() -> MemFlagsData {
-    unaligned_access().with_readonly().with_can_move()
+    unaligned_access().with_readonly(true).with_can_move(true)
 }
 
 /// An empty module, which will own the memory of the functions that are defined in it.

@@ -180,14 +180,14 @@ impl Maps {
     /// The words of a port; `None` if its number is too high.
     #[inline]
     pub fn port(&self, number: u16) -> Option<&[AtomicU64]> {
-        self.ports.chunks_exact(port::WORDS).nth(number.into())
+        Some(self.ports.as_chunks::<{ port::WORDS }>().0.get(usize::from(number))?)
     }
 
     /// Notes that a worker has sent or dropped some packets of a flow. The kernel forwards the flow again once none is
     /// pending.
     pub fn release(&self, flow: Flow, packets: u64) {
         let pending = &self.record(flow.record())[record::PENDING];
-        let _ = pending.fetch_update(Release, Relaxed, |pending| Some(pending.saturating_sub(packets)));
+        let _ = pending.try_update(Release, Relaxed, |pending| Some(pending.saturating_sub(packets)));
     }
 
     /// Stops waiting for packets, because some were lost on their way to the workers.
