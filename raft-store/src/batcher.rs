@@ -1,6 +1,6 @@
 //! Group commit of proposals.
 //!
-//! openraft appends and syncs one proposal at a time. So commands that arrive during a disk write are gathered and
+//! The log store syncs one append at a time. So commands that arrive during a disk write are gathered and
 //! become one log entry: with many clients one fdatasync serves them all, and with one client nothing waits. A follower
 //! forwards its commands to the leader in batches too.
 
@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::errors::{ClientWriteError, RaftError};
+use openraft::rt::WatchReceiver;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -148,7 +149,8 @@ async fn gather(way: BatchDestination, window: usize, mut pending: mpsc::Receive
 /// Forwards commands to the leader.
 async fn send(raft: &Raft, remote: &Remote, commands: Vec<Bytes>, latest: Instant) -> Vec<Outcome> {
     let count = commands.len();
-    let Some((id, addr)) = members::leader(raft).filter(|(id, _)| *id != raft.server_metrics().borrow().id) else {
+    let Some((id, addr)) = members::leader(raft).filter(|(id, _)| *id != raft.server_metrics().borrow_watched().id)
+    else {
         return vec![Outcome::NotTaken("no other node is known to be the leader".to_owned()); count];
     };
     let outcomes = remote.propose(id, &addr, commands, latest.saturating_duration_since(Instant::now()));
@@ -160,7 +162,6 @@ async fn send(raft: &Raft, remote: &Remote, commands: Vec<Bytes>, latest: Instan
 async fn write(raft: &Raft, commands: Vec<Bytes>, latest: Instant) -> Vec<Outcome> {
     let (taken, count) = (Arc::new(AtomicBool::new(false)), commands.len());
     let proposal = Proposal { commands: commands.into_iter().map(Blob).collect(), taken: Some(taken.clone()) };
-    // openraft does not answer every proposal when it purges its log, so the wait needs a timeout.
     let result = tokio::time::timeout_at(latest + GRACE, raft.client_write(proposal)).await;
     let failed = |why: String| {
         if taken.load(Ordering::Acquire) { Outcome::Unknown(why) } else { Outcome::NotTaken(why) }
@@ -170,7 +171,7 @@ async fn write(raft: &Raft, commands: Vec<Bytes>, latest: Instant) -> Vec<Outcom
             let index = response.log_id.index;
             response.data.0.into_iter().map(|reply| Outcome::Applied(Applied { index, reply: reply.0 })).collect()
         }
-        Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+        Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_)))) => {
             vec![failed("this node is not the leader".to_owned()); count]
         }
         Ok(Err(error)) => vec![failed(error.to_string()); count],

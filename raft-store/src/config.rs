@@ -9,7 +9,7 @@ use crate::error::StoreError;
 
 /// Number of election slots. Voters in different slots never start an election at the same tick.
 pub const ELECTION_SLOTS: u64 = 8;
-/// Half heartbeats in a tick. openraft checks once a tick whether a heartbeat is due, so heartbeats are this far apart.
+/// A tick, in halves of the configured heartbeat. The leader's heartbeats are one tick apart.
 const TICK_HALF_HEARTBEATS: u32 = 3;
 /// Ticks without a message from the leader after which the first slot starts an election.
 const FIRST_ELECTION_TICKS: u32 = 6;
@@ -17,7 +17,7 @@ const FIRST_ELECTION_TICKS: u32 = 6;
 /// timeout, because members receive the leader's last message at different times: the first candidate needs the vote of
 /// members that received it a little later.
 const LEASE_TICKS: u32 = 4;
-/// openraft requires election timeouts that are longer than a heartbeat.
+/// The time by which [`ElectionTimeouts::earlier_lease`] exceeds the configured heartbeat.
 const MIN_HOLD: Duration = Duration::from_millis(2);
 /// Shortest heartbeat that is useful beside an fdatasync on a busy disk.
 const MIN_HEARTBEAT: Duration = Duration::from_millis(10);
@@ -138,9 +138,9 @@ impl Default for Timing {
 /// Election timeouts of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ElectionTimeouts {
-    /// openraft's leader lease: for this long openraft rejects other candidates, even if the leader's process has
-    /// ended.
-    pub(crate) openraft_lease: Duration,
+    /// For this long after a message from the leader, a member with release 0.1.2 or earlier rejects other candidates,
+    /// even if the leader's process has ended.
+    pub(crate) earlier_lease: Duration,
     /// This store's leader lease: for this long after a message from the leader it rejects other candidates.
     pub(crate) lease: Duration,
     /// Without a message from the leader, an election starts after a random time between `min` and `max`.
@@ -189,7 +189,7 @@ impl Timing {
         }
         let tick = self.heartbeat * TICK_HALF_HEARTBEATS / 2;
         let (hold, lease, is_fixed) = (self.heartbeat + MIN_HOLD, tick * LEASE_TICKS, self.election_slot.is_some());
-        Ok(ElectionTimeouts { openraft_lease: hold, lease, min: tick, max: tick, tick, is_fixed }.for_slot(slot))
+        Ok(ElectionTimeouts { earlier_lease: hold, lease, min: tick, max: tick, tick, is_fixed }.for_slot(slot))
     }
 }
 

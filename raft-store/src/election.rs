@@ -22,6 +22,8 @@ use tokio::time::Instant;
 use crate::config::ElectionTimeouts;
 use crate::types::{LogId, StoredMembership};
 
+/// Whether openraft holds a pre-vote of its own before an election. Members of earlier releases lack that call.
+pub(crate) const WITH_PRE_VOTE: bool = false;
 /// Minimum time for an election, as a multiple of the time that the pre-vote took. An election takes two round trips,
 /// one for the pre-vote and one for the vote, and needs some reserve.
 const MIN_ELECTION_FACTOR: u32 = 3;
@@ -97,7 +99,7 @@ impl ElectionTimer {
     pub(crate) fn leader_ended(&mut self, now: Instant, took: Duration, before: usize, others: usize) {
         let turn = STAGGER.max(took * MIN_ELECTION_FACTOR);
         let times = |n: usize| turn * u32::try_from(n).unwrap_or(u32::MAX);
-        let free = self.led + self.patience.openraft_lease;
+        let free = self.led + self.patience.earlier_lease;
         self.since = now;
         self.wait = free.saturating_duration_since(now) + times(before);
         self.turns = Some((times(others + 1), STAGGERED_ELECTIONS));
@@ -229,13 +231,13 @@ pub(crate) fn successor(before: &BTreeSet<u64>, now: &BTreeSet<u64>) -> Option<u
 mod tests {
     use std::collections::BTreeMap;
 
-    use openraft::{CommittedLeaderId, Membership};
+    use openraft::Membership;
 
     use super::*;
     use crate::status::Member;
 
     const PATIENCE: ElectionTimeouts = ElectionTimeouts {
-        openraft_lease: Duration::from_secs(1),
+        earlier_lease: Duration::from_secs(1),
         lease: Duration::from_secs(4),
         min: Duration::from_secs(6),
         max: Duration::from_secs(7),
@@ -244,13 +246,13 @@ mod tests {
     };
 
     fn at(term: u64, index: u64) -> Option<LogId> {
-        Some(LogId::new(CommittedLeaderId::new(term, 1), index))
+        Some(crate::types::log_id(term, 1, index))
     }
 
     fn members(log_id: Option<LogId>, sets: &[&[u64]]) -> StoredMembership {
         let sets: Vec<BTreeSet<u64>> = sets.iter().map(|set| set.iter().copied().collect()).collect();
         let nodes: BTreeMap<u64, Member> = sets.iter().flatten().map(|&id| (id, Member::default())).collect();
-        StoredMembership::new(log_id, Membership::new(sets, nodes))
+        StoredMembership::new(log_id, Membership::new(sets, nodes).unwrap())
     }
 
     #[test]
@@ -312,7 +314,7 @@ mod tests {
         campaign.set_slack(Duration::from_secs(8));
         assert!(campaign.due() >= start + PATIENCE.min + Duration::from_secs(8));
         campaign.leader_ended(start, Duration::ZERO, 0, 1);
-        assert_eq!(campaign.due(), start + PATIENCE.openraft_lease);
+        assert_eq!(campaign.due(), start + PATIENCE.earlier_lease);
 
         let election_end = start + Duration::from_secs(18);
         campaign.pre_vote_sent(campaign.due(), Duration::ZERO);

@@ -6,22 +6,23 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use openraft::ServerState;
-use openraft::error::Fatal;
-use tokio::sync::watch;
+use openraft::errors::Fatal;
+use openraft::rt::WatchReceiver;
+use openraft::type_config::alias::WatchReceiverOf;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::ElectionTimeouts;
-use crate::election::{Candidate, ElectionTimer, is_majority, successor};
+use crate::election::{Candidate, ElectionTimer, WITH_PRE_VOTE, is_majority, successor};
 use crate::error::StoreError;
 use crate::status::Member;
 use crate::transport::{PreVote, Remote};
-use crate::types::{LogId, Raft, StoredMembership, Vote};
+use crate::types::{LogId, Raft, StoredMembership, TypeConfig, Vote};
 
 /// Timeout for a voter's answer, including a new connection.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
 
-type ServerMetrics = openraft::metrics::RaftServerMetrics<u64, Member>;
+type ServerMetrics = openraft::metrics::RaftServerMetrics<TypeConfig>;
 
 /// Outcome of a round of pre-votes.
 enum Asked {
@@ -84,7 +85,7 @@ pub(crate) async fn run_election_task(
         patience,
         timer: ElectionTimer::new(patience, Instant::now()),
         own: OwnMembership { id, member_by, is_recorded: member_by.is_some(), voters: BTreeSet::new() },
-        vote: server.borrow().vote,
+        vote: server.borrow_watched().vote,
         logged_leader: None,
         has_warned: false,
         has_campaigned: false,
@@ -140,7 +141,7 @@ struct ElectionTask {
 impl ElectionTask {
     async fn update_membership(&mut self, seen: &ServerMetrics) {
         self.own.update(&seen.membership_config);
-        let applied = self.raft.data_metrics().borrow().last_applied;
+        let applied = self.raft.data_metrics().borrow_watched().last_applied;
         if self.own.member_by <= applied {
             self.own.record(&self.remote).await;
         }
@@ -159,7 +160,7 @@ impl ElectionTask {
         }
         self.vote = seen.vote;
 
-        let applied = self.raft.data_metrics().borrow().last_applied;
+        let applied = self.raft.data_metrics().borrow_watched().last_applied;
         if let Some(applied) = applied {
             peers.slowness().term_committed(applied.leader_id.term);
         }
@@ -203,7 +204,7 @@ impl ElectionTask {
 
     /// Waits until an election is due, until the leader's connection closes, or until the leader or the membership
     /// changes. Waits for one tick at most, because only a late timer shows that this node got no CPU.
-    async fn wait(&mut self, server: &mut watch::Receiver<ServerMetrics>) -> ControlFlow<()> {
+    async fn wait(&mut self, server: &mut WatchReceiverOf<TypeConfig, ServerMetrics>) -> ControlFlow<()> {
         let began = Instant::now();
         let wake = self.timer.due().clamp(began, began + self.patience.tick);
         tokio::select! {
@@ -226,7 +227,7 @@ impl ElectionTask {
     /// Sends pre-votes, and starts the election if a majority grants them.
     async fn campaign(&mut self, membership: &StoredMembership) -> Result<ControlFlow<()>, StoreError> {
         let began = Instant::now();
-        let last_log = self.raft.data_metrics().borrow().last_log;
+        let last_log = self.raft.data_metrics().borrow_watched().last_log;
         let candidate = Candidate { id: self.own.id, last_log, member_by: self.own.member_by };
         let asked = ask(&self.remote, &self.own, membership, candidate).await;
         if asked.is_err() {
@@ -259,12 +260,12 @@ impl ElectionTask {
     }
 
     /// Starts openraft's election, unless a leader has sent a message since the pre-vote began, or this node has voted.
-    async fn elect(&self, pre_vote_began: Instant) -> Result<(), Fatal<u64>> {
+    async fn elect(&self, pre_vote_began: Instant) -> Result<(), Fatal<TypeConfig>> {
         // The metrics lag while openraft waits for the disk. This request waits with it, so elections never queue up,
         // where each would cancel the one before.
         let vote = self.raft.with_raft_state(|state| *state.vote_ref()).await?;
         if vote == self.vote && self.remote.peers.contacts().leader_heard() < pre_vote_began {
-            self.raft.trigger().elect().await?;
+            self.raft.trigger().elect(WITH_PRE_VOTE).await?;
         }
         Ok(())
     }

@@ -35,7 +35,7 @@ struct Job {
 
 /// A handle to the flusher thread. The thread ends when the last handle is dropped.
 ///
-/// The queue is unbounded. It stays short, because openraft has one append in flight at a time, and the callers that
+/// The queue is unbounded. It stays short, because the log store has one append in flight at a time, and the callers that
 /// queue votes, truncations and peers' incarnations wait for them.
 #[derive(Clone)]
 pub(crate) struct Flusher {

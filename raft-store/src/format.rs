@@ -1,11 +1,11 @@
 //! On-disk format of keys, records and files. FORMAT.md specifies every byte.
 
-use openraft::{LogId, SnapshotMeta, Vote};
+use openraft::type_config::alias::SnapshotMetaOf;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::engine::EngineError;
-use crate::status::Member;
+use crate::types::{LogId, TypeConfig, Vote};
 
 /// Format of a directory with all records in sled. The files have had the same format since.
 pub(crate) const FORMAT_WITHOUT_JOURNAL: u32 = 1;
@@ -172,19 +172,19 @@ fn open_file<'a>(name: &str, magic: &[u8; 8], bytes: &'a [u8]) -> Result<&'a [u8
 }
 
 /// The second copy of the vote.
-pub(crate) fn encode_vote_file(vote: &Vote<u64>) -> Result<Vec<u8>, EngineError> {
+pub(crate) fn encode_vote_file(vote: &Vote) -> Result<Vec<u8>, EngineError> {
     let payload = postcard::to_stdvec(vote).map_err(|e| EngineError::Io(format!("cannot encode the vote: {e}")))?;
     Ok(file(VOTE_MAGIC, &payload))
 }
 
 /// The inverse of [`encode_vote_file`].
-pub(crate) fn decode_vote_file(bytes: &[u8]) -> Result<Vote<u64>, EngineError> {
+pub(crate) fn decode_vote_file(bytes: &[u8]) -> Result<Vote, EngineError> {
     let payload = open_file(VOTE_FILE, VOTE_MAGIC, bytes)?;
     postcard::from_bytes(payload).map_err(|e| EngineError::Corrupt(format!("file {VOTE_FILE}: {e}")))
 }
 
 /// openraft's snapshot metadata.
-pub(crate) type Meta = SnapshotMeta<u64, Member>;
+pub(crate) type Meta = SnapshotMetaOf<TypeConfig>;
 
 /// A snapshot file: metadata, then the application's versioned bytes.
 pub(crate) fn encode_snapshot_file(meta: &Meta, data: &[u8]) -> Result<Vec<u8>, EngineError> {
@@ -203,7 +203,7 @@ pub(crate) fn decode_snapshot_file(bytes: &[u8]) -> Result<(Meta, Vec<u8>), Engi
 }
 
 /// A log id for messages.
-pub(crate) fn log_id_text(id: Option<&LogId<u64>>) -> String {
+pub(crate) fn log_id_text(id: Option<&LogId>) -> String {
     id.map_or_else(|| "nothing".to_owned(), |id| format!("{}.{}", id.leader_id.term, id.index))
 }
 

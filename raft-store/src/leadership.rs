@@ -1,6 +1,6 @@
 //! Whether the leader is of use: a majority answers its calls, and a majority can call it.
 //!
-//! openraft 0.9 keeps a leader until it meets a higher term. So this task adds these checks:
+//! With its endless lease, openraft keeps a leader until it meets a higher term. So this task adds these checks:
 //!
 //! | fault | found by | effect |
 //! | --- | --- | --- |
@@ -12,11 +12,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::ServerState;
+use openraft::rt::WatchReceiver;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::ElectionTimeouts;
-use crate::election::is_majority;
+use crate::election::{WITH_PRE_VOTE, is_majority};
 use crate::members::{self, Members};
 use crate::transport::{Peers, Remote};
 use crate::types::{Raft, StoredMembership};
@@ -37,7 +38,7 @@ const HAND_OVER_PAUSE: Duration = Duration::from_secs(10);
 /// Whether this node is a member of a cluster that can commit its commands, as far as it has learned.
 pub(crate) fn has_quorum(raft: &Raft, peers: &Peers, timeouts: ElectionTimeouts) -> bool {
     let metrics = raft.server_metrics();
-    let metrics = metrics.borrow();
+    let metrics = metrics.borrow_watched();
     let contacts = peers.contacts();
     match metrics.state {
         _ if peers.replaced_by.get().is_some() => false,
@@ -95,7 +96,7 @@ pub(crate) async fn watch_followers(raft: Raft, peers: &Peers, members: Members,
             next_hand_over = Instant::now() + HAND_OVER_PAUSE;
         }
 
-        let is_learner = seen.membership_config.membership().learner_ids().any(|id| id == me);
+        let is_learner = seen.membership_config.membership().non_write_voter_ids().any(|id| id == me);
         if is_learner && Instant::now() >= next_hand_over {
             if let Err(error) = members.hand_over(None, timeouts, HAND_OVER_TIMEOUT).await {
                 tracing::warn!(%error, "this node stays the leader, although it has no vote");
@@ -135,13 +136,13 @@ pub(crate) async fn watch_leader(raft: Raft, remote: Remote, timeouts: ElectionT
 /// Makes this voter the leader, at the present leader's request.
 pub(crate) async fn take_over(raft: &Raft, remote: &Remote, within: Duration) -> Result<(), String> {
     let mut server = raft.server_metrics();
-    let membership = server.borrow().membership_config.clone();
+    let membership = server.borrow_watched().membership_config.clone();
     // An election that cannot be won would only depose the leader.
     if !reaches_majority(remote, &membership).await {
         return Err("it cannot call a majority of the voters".to_owned());
     }
-    raft.trigger().elect().await.map_err(|e| e.to_string())?;
-    match timeout(within, server.wait_for(|seen| seen.state == ServerState::Leader)).await {
+    raft.trigger().elect(WITH_PRE_VOTE).await.map_err(|e| e.to_string())?;
+    match timeout(within, server.wait_until(|seen| seen.state == ServerState::Leader)).await {
         Ok(Ok(_)) => Ok(()),
         _ => Err("it was not elected in time".to_owned()),
     }

@@ -129,7 +129,6 @@ mod request_handler;
 mod retry_backoff;
 mod rollback;
 mod rollback_task;
-mod runtime;
 mod service;
 mod simulated;
 mod slowness;

@@ -1,19 +1,19 @@
 //! openraft's log and vote on an [`Engine`]. Only this module and `state` use openraft's storage traits.
 
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::engine::{Engine, EngineError, Op};
 use crate::flusher::Flusher;
 use crate::format::{self, KEY_COMMITTED, KEY_PURGED, KEY_VOTE, log_end, log_key};
 use crate::snapshot_watermark::SnapshotWatermark;
-use crate::types::{Entry, LogId, NodeId, StorageError, TypeConfig, Vote};
+use crate::types::{Entry, LogId, NO_VOTE, NodeId, TypeConfig, Vote};
 use crate::unsynced_appends::UnsyncedAppends;
 
 /// Number of entries read from the engine at once.
@@ -38,10 +38,7 @@ pub(crate) struct LogStore {
     flusher: Flusher,
     covered: Arc<SnapshotWatermark>,
     ahead: Arc<UnsyncedAppends>,
-    /// This node's id, if its entries as the leader may be ahead of its disk.
-    leads_as: Option<NodeId>,
     bounds: Arc<Mutex<Bounds>>,
-    appended: Arc<watch::Sender<Option<LogId>>>,
 }
 
 impl LogStore {
@@ -52,41 +49,18 @@ impl LogStore {
         covered: Arc<SnapshotWatermark>,
         bounds: Bounds,
     ) -> Self {
-        let (appended, _) = watch::channel(bounds.last);
-        LogStore {
-            engine,
-            flusher,
-            covered,
-            ahead: Arc::default(),
-            leads_as: None,
-            bounds: Arc::new(Mutex::new(bounds)),
-            appended: Arc::new(appended),
-        }
+        LogStore { engine, flusher, covered, ahead: Arc::default(), bounds: Arc::new(Mutex::new(bounds)) }
     }
 
-    /// Reports commands as written before they are durable if this node is the leader. Code that acts on committed
-    /// entries must wait for `ahead`.
+    /// The log of node `node`, which tells `ahead` of the entries that are not durable yet.
     ///
-    /// A restarted leader may have lost entries that other members have, and would reuse their indices for different
-    /// entries. So it does not resume its leadership, as openraft would, but has to be elected again.
-    pub(crate) fn leading_as(self, node: NodeId, ahead: Arc<UnsyncedAppends>) -> Self {
+    /// A restarted leader may have lost entries that other members have, so it has to be elected again. Its vote counts
+    /// as a candidate's, because openraft would otherwise start that election at once, without a pre-vote.
+    pub(crate) fn of_node(self, node: NodeId, ahead: Arc<UnsyncedAppends>) -> Self {
         if let Some(vote) = self.bounds().vote.as_mut().filter(|vote| vote.leader_id.node_id == node) {
             vote.committed = false;
         }
-        LogStore { leads_as: Some(node), ahead, ..self }
-    }
-
-    /// Whether this node appends the entries as the leader of their term.
-    fn is_own(&self, first: Option<LogId>) -> bool {
-        let vote = self.bounds().vote.filter(Vote::is_committed);
-        let leader = vote.map(|vote| vote.leader_id).filter(|leader| Some(leader.node_id) == self.leads_as);
-        let own = leader.map(|leader| (leader.term, leader.node_id));
-        own.is_some() && own == first.map(|first| (first.leader_id.term, first.leader_id.node_id))
-    }
-
-    /// Watches the last appended entry.
-    pub(crate) fn appended(&self) -> watch::Receiver<Option<LogId>> {
-        self.appended.subscribe()
+        LogStore { ahead, ..self }
     }
 
     fn bounds(&self) -> MutexGuard<'_, Bounds> {
@@ -95,7 +69,7 @@ impl LogStore {
 
     /// The saved vote.
     pub(crate) fn vote(&self) -> Vote {
-        self.bounds().vote.unwrap_or_default()
+        self.bounds().vote.unwrap_or(NO_VOTE)
     }
 
     /// The last entry of the log or of the snapshot.
@@ -173,24 +147,8 @@ impl LogStore {
     }
 }
 
-fn any(e: &EngineError) -> AnyError {
-    AnyError::new(e)
-}
-
-fn read_failed(e: EngineError) -> StorageError {
-    StorageIOError::read_logs(any(&e)).into()
-}
-
-fn write_failed(e: EngineError) -> StorageError {
-    StorageIOError::write_logs(any(&e)).into()
-}
-
-fn vote_failed(e: EngineError) -> StorageError {
-    StorageIOError::write_vote(any(&e)).into()
-}
-
 impl RaftLogReader<TypeConfig> for LogStore {
-    async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, StorageError>
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
     where
         RB: RangeBounds<u64> + Clone + std::fmt::Debug + OptionalSend,
     {
@@ -204,18 +162,22 @@ impl RaftLogReader<TypeConfig> for LogStore {
             Bound::Excluded(&n) => n,
             Bound::Unbounded => u64::MAX,
         };
-        self.read(start, end, usize::MAX).map_err(read_failed)
+        self.read(start, end, usize::MAX).map_err(io::Error::other)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
-        self.read(start, end, MAX_APPEND_BYTES).map_err(read_failed)
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.bounds().vote)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        self.read(start, end, MAX_APPEND_BYTES).map_err(io::Error::other)
     }
 }
 
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let bounds = self.bounds();
         Ok(LogState { last_purged_log_id: bounds.purged, last_log_id: bounds.last.or(bounds.purged) })
     }
@@ -224,104 +186,95 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        let record = format::encode(KEY_VOTE, vote).map_err(vote_failed)?;
-        let file = format::encode_vote_file(vote).map_err(vote_failed)?;
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let record = format::encode(KEY_VOTE, vote).map_err(io::Error::other)?;
+        let file = format::encode_vote_file(vote).map_err(io::Error::other)?;
 
         self.flusher.slowness().vote_began(Instant::now());
-        self.engine.write(vec![Op::Put(KEY_VOTE.to_vec(), record)]).map_err(vote_failed)?;
-        self.flusher.durable_with(Some(file)).await.map_err(vote_failed)?;
+        self.engine.write(vec![Op::Put(KEY_VOTE.to_vec(), record)]).map_err(io::Error::other)?;
+        self.flusher.durable_with(Some(file)).await.map_err(io::Error::other)?;
         self.flusher.slowness().vote_saved(Instant::now(), vote.leader_id().term);
 
         self.bounds().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.bounds().vote)
-    }
-
     /// The sync follows later: if the record is lost, the entries are applied again when a leader reports them as committed.
     /// The engine loses only a suffix of the batches, so the commit index on disk is never ahead of the entries.
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        let record = format::encode(KEY_COMMITTED, &committed).map_err(write_failed)?;
-        self.engine.write(vec![Op::Put(KEY_COMMITTED.to_vec(), record)]).map_err(write_failed)
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        let record = format::encode(KEY_COMMITTED, &committed).map_err(io::Error::other)?;
+        self.engine.write(vec![Op::Put(KEY_COMMITTED.to_vec(), record)]).map_err(io::Error::other)
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        let record = self.engine.get(KEY_COMMITTED).map_err(read_failed)?;
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        let record = self.engine.get(KEY_COMMITTED).map_err(io::Error::other)?;
         let committed: Option<Option<LogId>> =
-            record.map(|r| format::decode(KEY_COMMITTED, &r)).transpose().map_err(read_failed)?;
+            record.map(|r| format::decode(KEY_COMMITTED, &r)).transpose().map_err(io::Error::other)?;
         Ok(committed.flatten())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        self.ahead.wait_all_durable().await.map_err(write_failed)?;
+        self.ahead.wait_all_durable().await.map_err(io::Error::other)?;
+
         let mut batch = Vec::new();
-        let (mut first, mut last, mut only_commands) = (None, None, true);
+        let (mut first, mut last) = (None, None);
         for entry in entries {
             let key = log_key(entry.log_id.index);
-            let record = format::encode(&key, &entry).map_err(write_failed)?;
+            let record = format::encode(&key, &entry).map_err(io::Error::other)?;
             if let openraft::EntryPayload::Normal(proposal) = &entry.payload {
                 proposal.mark_taken();
-            } else {
-                // A membership is in force as soon as it is written. A new leader waits for its first entry anyway.
-                only_commands = false;
             }
             batch.push(Op::Put(key, record));
             first = first.or(Some(entry.log_id));
             last = Some(entry.log_id);
         }
-        self.engine.write(batch).map_err(write_failed)?;
-        if last.is_some() {
-            self.bounds().last = last;
-            self.appended.send_replace(last);
-        }
-        match first.filter(|_| only_commands && self.is_own(first)) {
-            Some(first) => {
-                self.ahead.begin(first);
-                let ahead = self.ahead.clone();
-                self.flusher.then(move |result| ahead.complete(result));
-                callback.log_io_completed(Ok(()));
-            }
-            None => {
-                self.flusher.then(move |result| callback.log_io_completed(result.map_err(std::io::Error::other)));
-            }
-        }
+        self.engine.write(batch).map_err(io::Error::other)?;
+
+        let Some(first) = first else {
+            callback.io_completed(Ok(()));
+            return Ok(());
+        };
+        self.bounds().last = last;
+        self.ahead.begin(first);
+        let ahead = self.ahead.clone();
+        self.flusher.then(move |result| {
+            ahead.complete(result.clone());
+            callback.io_completed(result.map_err(io::Error::other));
+        });
         Ok(())
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
+    async fn truncate_after(&mut self, kept: Option<LogId>) -> io::Result<()> {
+        let first = kept.map_or(0, |kept| kept.index + 1);
         let last = self.bounds().last;
-        let Some(last) = last.filter(|last| last.index >= log_id.index) else { return Ok(()) };
+        let Some(last) = last.filter(|last| last.index >= first) else { return Ok(()) };
+
         // From the end, so that a crash halfway leaves a shorter log and no gap.
-        self.delete(log_id.index, last.index, true, None).map_err(write_failed)?;
-        self.flusher.durable().await.map_err(write_failed)?;
-        let previous = match log_id.index.checked_sub(1) {
-            Some(index) => self.read(index, index + 1, usize::MAX).map_err(read_failed)?.pop().map(|e| e.log_id),
-            None => None,
-        };
-        self.bounds().last = previous;
+        self.delete(first, last.index, true, None).map_err(io::Error::other)?;
+        self.flusher.durable().await.map_err(io::Error::other)?;
+
+        let mut bounds = self.bounds();
+        bounds.last = kept.filter(|kept| Some(*kept) > bounds.purged);
         Ok(())
     }
 
     /// Waits for the snapshot that replaces the purged entries. openraft does nothing else meanwhile, so no entry is
     /// appended and acknowledged behind a gap that a crash would leave.
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        self.covered.wait_for(log_id).await.map_err(write_failed)?;
-        let purged = format::encode(KEY_PURGED, &log_id).map_err(write_failed)?;
-        let first = self.first_index().map_err(read_failed)?.unwrap_or(log_id.index.saturating_add(1));
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
+        self.covered.wait_for(log_id).await.map_err(io::Error::other)?;
+        let purged = format::encode(KEY_PURGED, &log_id).map_err(io::Error::other)?;
+        let first = self.first_index().map_err(io::Error::other)?.unwrap_or(log_id.index.saturating_add(1));
         // The record goes into the first batch of deletions, so entries are never missing without it. Opening the
         // directory removes entries that a crash left behind.
         let head = Op::Put(KEY_PURGED.to_vec(), purged);
         if first > log_id.index {
-            self.engine.write(vec![head]).map_err(write_failed)?;
+            self.engine.write(vec![head]).map_err(io::Error::other)?;
         } else {
-            self.delete(first, log_id.index, false, Some(head)).map_err(write_failed)?;
+            self.delete(first, log_id.index, false, Some(head)).map_err(io::Error::other)?;
         }
         let mut bounds = self.bounds();
         bounds.purged = Some(log_id);

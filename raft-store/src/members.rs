@@ -5,11 +5,12 @@ mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use openraft::ChangeMembers;
-use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, LinearizableReadError, RaftError};
+use openraft::raft::linearizable_read::Linearizer;
+use openraft::rt::WatchReceiver;
+use openraft::{ChangeMembers, LinearizerOption};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
@@ -19,10 +20,10 @@ use crate::app::Application;
 use crate::levels;
 use crate::status::Member;
 use crate::transport::proto::{Changed, JoinRequest, Leader, MembershipReply, membership_reply};
-use crate::transport::{Peers, Remote, check_addr, is_unspecified};
-use crate::types::{Blob, Metrics, NodeId, Proposal, Raft};
+use crate::transport::{LONGEST_CALL, Peers, Remote, check_addr, is_unspecified};
+use crate::types::{Blob, Metrics, NodeId, Proposal, Raft, TypeConfig};
 
-type WriteError = RaftError<NodeId, ClientWriteError<NodeId, Member>>;
+type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
 /// Heartbeats between two checks of the levels, enough for every running member to report its level.
 const LEVEL_CHECK_HEARTBEATS: u32 = 3;
@@ -39,8 +40,6 @@ pub(crate) struct Members {
     peers: Arc<Peers>,
     /// Held during a change of the membership or the level, so that there is one change at a time.
     changing: Arc<Mutex<()>>,
-    /// The last term in which this process committed an entry as the leader. 0: none.
-    confirmed_term: Arc<AtomicU64>,
 }
 
 /// The reason why a change was not made.
@@ -58,7 +57,7 @@ enum ChangeError {
 /// The leader and its address, as far as `raft` has them.
 pub(crate) fn leader(raft: &Raft) -> Option<(NodeId, String)> {
     let metrics = raft.server_metrics();
-    let metrics = metrics.borrow();
+    let metrics = metrics.borrow_watched();
     let id = metrics.current_leader?;
     let addr = metrics.membership_config.membership().get_node(&id).map(|member| member.addr.clone());
     Some((id, addr.unwrap_or_default()))
@@ -69,7 +68,7 @@ pub(crate) fn leader(raft: &Raft) -> Option<(NodeId, String)> {
 pub(crate) async fn answer_of_leader<T>(raft: &Raft, id: NodeId, answer: impl Future<Output = T>) -> Option<T> {
     let mut server = raft.server_metrics();
     let replaced = async {
-        if server.wait_for(|seen| seen.current_leader.is_some_and(|leader| leader != id)).await.is_err() {
+        if server.wait_until(|seen| seen.current_leader.is_some_and(|leader| leader != id)).await.is_err() {
             std::future::pending::<()>().await;
         }
         tokio::time::sleep(LAST_ANSWER_WITHIN).await;
@@ -82,7 +81,7 @@ pub(crate) async fn answer_of_leader<T>(raft: &Raft, id: NodeId, answer: impl Fu
 
 impl Members {
     pub(crate) fn new(raft: Raft, peers: Arc<Peers>) -> Members {
-        Members { raft, peers, changing: Arc::default(), confirmed_term: Arc::default() }
+        Members { raft, peers, changing: Arc::default() }
     }
 
     /// Adds a node, or completes its interrupted join.
@@ -118,26 +117,25 @@ impl Members {
 
     /// On the leader: returns the index that a linearizable read must wait for.
     pub(crate) async fn read_index(&self, within: Duration) -> Result<u64, String> {
-        match tokio::time::timeout(within, self.do_read_index()).await {
-            Ok(result) => result,
-            Err(_) => Err("no majority answered in time".to_owned()),
-        }
+        Ok(self.confirm_leadership(within).await?.read_log_id().index())
     }
 
-    /// A leader that was killed and restarts before an election resumes its term with the commit index that it last
-    /// saved. Its log also has the entries that were acknowledged after that, and openraft 0.9 does not count them as
-    /// committed yet. So the first read of a term in this process commits an empty entry, which commits all of them.
-    async fn do_read_index(&self) -> Result<u64, String> {
+    /// Has a majority confirm that this node still leads. Returns the entry that follows all confirmed commands.
+    async fn confirm_leadership(&self, within: Duration) -> Result<Linearizer<TypeConfig>, String> {
         if let Some(why) = self.peers.contacts().reason_to_refuse_commands() {
             return Err(why.to_owned());
         }
-        let term = self.metrics().current_term;
-        if self.confirmed_term.load(Ordering::Acquire) != term {
-            let barrier = self.raft.client_write(Proposal::default()).await.map_err(|e| e.to_string())?;
-            self.confirmed_term.store(barrier.log_id.leader_id.term, Ordering::Release);
+
+        // Only answers to a new round of heartbeats count, because a lease would rely on the members' clocks.
+        let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(within);
+        // openraft does not notice its own timeout while it waits for the disk.
+        match tokio::time::timeout(within, self.raft.get_read_linearizer(option)).await {
+            Ok(Ok(read)) => Ok(read),
+            Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) | Err(_) => {
+                Err("no majority answered in time".to_owned())
+            }
+            Ok(Err(error)) => Err(error.to_string()),
         }
-        let (read, _) = self.raft.get_read_log_id().await.map_err(|e| e.to_string())?;
-        Ok(read.map_or(0, |id| id.index))
     }
 
     /// Follows the membership, so that this member refuses the calls of removed ones, and knows the voters. Ends with
@@ -193,7 +191,8 @@ impl Members {
     async fn check_level(&self, known: u8) -> Result<(), ChangeError> {
         if known < self.peers.levels.newest() {
             // A leader that was just elected may have a higher level in its log that is not applied yet.
-            self.do_read_index().await.map_err(ChangeError::Retry)?;
+            let read = self.confirm_leadership(LONGEST_CALL).await.map_err(ChangeError::Retry)?;
+            read.await_ready(&self.raft).await.map_err(|e| ChangeError::Retry(e.to_string()))?;
         }
         let active = self.peers.levels.active();
         if known < active {
@@ -229,7 +228,7 @@ impl Members {
     }
 
     fn metrics(&self) -> Metrics {
-        self.raft.metrics().borrow().clone()
+        self.raft.metrics().borrow_watched().clone()
     }
 
     /// This node's metrics if it is the leader, else the leader's address.
@@ -408,7 +407,7 @@ impl Members {
     async fn wait_caught_up(&self, id: u64, deadline: Instant) -> Result<(), ChangeError> {
         let target = self.metrics().last_log_index;
         let mut watch = self.raft.metrics();
-        let caught_up = watch.wait_for(|m| {
+        let caught_up = watch.wait_until(|m| {
             let matching = m.replication.as_ref().and_then(|r| r.get(&id)).copied().flatten();
             id == m.id || matching.map(|log_id| log_id.index) >= target || m.replication.is_none()
         });

@@ -10,7 +10,7 @@ use crate::format::{
     SNAPSHOT_FILE, VOTE_FILE, log_end, log_id_text, log_key, peer_end, peer_key,
 };
 use crate::log_store::{Bounds, SCAN_LIMIT};
-use crate::types::{Entry, LogId, Vote};
+use crate::types::{Entry, LogId, NO_VOTE, Vote};
 
 /// The content of a directory.
 pub(crate) struct Opened {
@@ -29,9 +29,7 @@ pub(crate) struct Opened {
 impl Opened {
     /// Whether the node was ever part of a cluster.
     pub(crate) fn has_history(&self) -> bool {
-        self.bounds.last.is_some()
-            || self.bounds.purged.is_some()
-            || self.bounds.vote.is_some_and(|v| v != Vote::default())
+        self.bounds.last.is_some() || self.bounds.purged.is_some() || self.bounds.vote.is_some_and(|v| v != NO_VOTE)
     }
 }
 
@@ -47,7 +45,7 @@ pub(crate) fn open(
         let draw = create.ok_or_else(|| StoreError::Empty { dir: dir.to_owned() })?;
         let identity = Identity { node_id, incarnation: draw() };
         initialize(engine, identity).map_err(|e| StoreError::of_engine(e, OpenStep::Write, dir))?;
-        let bounds = Bounds { vote: Some(Vote::default()), ..Bounds::default() };
+        let bounds = Bounds { vote: Some(NO_VOTE), ..Bounds::default() };
         return Ok(Opened { identity, bounds, peers: Vec::new(), member_by: None, replaced_by: None, snapshot: None });
     };
     if opened.identity.node_id != node_id {
@@ -84,13 +82,13 @@ fn is_blank(engine: &Arc<dyn Engine>) -> Result<bool, EngineError> {
     let vote = engine.read_file(VOTE_FILE)?.map(|b| format::decode_vote_file(&b)).transpose()?;
     let snapshot = engine.read_file(SNAPSHOT_FILE)?;
     // A vote in the file and none in the map means that the map was lost.
-    Ok(records.is_empty() && snapshot.is_none() && vote.is_none_or(|v| v == Vote::default()))
+    Ok(records.is_empty() && snapshot.is_none() && vote.is_none_or(|v| v == NO_VOTE))
 }
 
 /// Initializes a directory for this node. It writes the file first and the records in one batch, so that a crash at any
 /// point leaves the directory either blank or complete.
 fn initialize(engine: &Arc<dyn Engine>, identity: Identity) -> Result<(), EngineError> {
-    let vote = Vote::default();
+    let vote = NO_VOTE;
     engine.write_file(VOTE_FILE, &format::encode_vote_file(&vote)?)?;
     engine.write(vec![
         Op::Put(KEY_IDENTITY.to_vec(), format::encode_identity(identity, FORMAT_WITHOUT_JOURNAL)?),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use openraft::ServerState;
+use openraft::rt::WatchReceiver;
 use tokio::time::sleep;
 
 use crate::members::Members;
@@ -22,7 +23,7 @@ pub(crate) async fn keep_reachable(raft: Raft, remote: Remote, members: Members,
     let mut attempts = RetryBackoff::begin();
     for attempt in 0_usize.. {
         sleep(PAUSE).await;
-        let seen = raft.server_metrics().borrow().clone();
+        let seen = raft.server_metrics().borrow_watched().clone();
         let Some(recorded) = seen.membership_config.membership().get_node(&me) else { continue };
         if recorded.addr == advertise || remote.peers.contacts().has_heard_leader() {
             return;

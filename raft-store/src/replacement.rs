@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use openraft::rt::WatchReceiver;
 use tokio::time::sleep;
 
 use crate::config::ElectionTimeouts;
@@ -17,7 +18,7 @@ pub(crate) const STOPPED_AFTER: Duration = Duration::from_secs(10);
 
 /// Calls some of the other members. Returns a node of the new cluster, if an answer names one.
 async fn ask(raft: &Raft, remote: &Remote, is_asked: impl Fn(u64, bool) -> bool) -> Option<u64> {
-    let membership = raft.server_metrics().borrow().membership_config.clone();
+    let membership = raft.server_metrics().borrow_watched().membership_config.clone();
     let others = membership.nodes().filter(|(id, _)| **id != remote.peers.me().node_id);
     let asked = others.filter(|(id, _)| is_asked(**id, membership.voter_ids().any(|voter| voter == **id)));
     let answers = join_all(asked.map(|(id, member)| remote.hello(*id, &member.addr, INTERVAL))).await;
@@ -29,7 +30,7 @@ async fn ask(raft: &Raft, remote: &Remote, is_asked: impl Fn(u64, bool) -> bool)
 pub(crate) async fn detect(raft: &Raft, remote: &Remote, timeouts: ElectionTimeouts) {
     let peers = &remote.peers;
     while peers.replaced_by.get().is_none() {
-        let is_leader = raft.server_metrics().borrow().state.is_leader();
+        let is_leader = raft.server_metrics().borrow_watched().state.is_leader();
         let lacks_quorum = !has_quorum(raft, peers, timeouts);
         let (answering, _) = peers.contacts().followers(INTERVAL);
         let is_asked = |id, is_voter| if is_leader { !answering.contains(&id) } else { lacks_quorum && is_voter };

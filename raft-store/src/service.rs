@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use openraft::ServerState;
-use openraft::raft::{AppendEntriesResponse, VoteRequest};
+use openraft::raft::VoteRequest;
+use openraft::rt::WatchReceiver;
+use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -31,8 +32,10 @@ use crate::transport::proto::{
     SetAddressRequest, SnapshotPart, TakeOverReply, TakeOverRequest, Voter as ProtoVoter, pre_vote_reply,
     read_index_reply,
 };
-use crate::transport::{Inbox, MAX_UPLOAD_BYTES, Outcome, PeerConnection, Peers, Remote, UploadError};
-use crate::types::{NodeId, Raft, SnapshotBytes, StoredMembership, Vote};
+use crate::transport::{
+    AppendReply, Candidacy, Inbox, MAX_UPLOAD_BYTES, Outcome, PeerConnection, Peers, Remote, UploadError,
+};
+use crate::types::{Raft, Snapshot, SnapshotBytes, StoredMembership, Vote};
 
 /// Maximum deadline that a caller can set for the leader.
 const MAX_WITHIN: Duration = Duration::from_secs(60);
@@ -82,7 +85,7 @@ impl Service {
     /// would keep it from joining with a new directory.
     fn is_from_other_founder(&self, hello: &HelloRequest) -> bool {
         let Some(envelope) = hello.envelope.as_ref().filter(|_| hello.is_founding) else { return false };
-        let membership = self.raft.server_metrics().borrow().membership_config.clone();
+        let membership = self.raft.server_metrics().borrow_watched().membership_config.clone();
         let has_cluster = membership.nodes().next().is_some();
         let is_member = membership.membership().get_node(&envelope.from).is_some();
         has_cluster && !is_member && self.peers.incarnation_of(envelope.from) == 0
@@ -90,7 +93,7 @@ impl Service {
 
     /// This node's standing, encoded for a rolled-back node.
     fn standing(&self) -> Result<Bytes, Status> {
-        let membership = StoredMembership::clone(&self.raft.server_metrics().borrow().membership_config);
+        let membership = StoredMembership::clone(&self.raft.server_metrics().borrow_watched().membership_config);
         let standing = self.peers.rollback.standing(membership);
         postcard::to_stdvec(&standing).map(Bytes::from).map_err(|e| Status::internal(e.to_string()))
     }
@@ -111,9 +114,9 @@ impl Service {
     /// majority has confirmed that.
     fn is_led(&self) -> bool {
         let lease = self.timeouts.lease + self.peers.slowness().election_slack(Instant::now());
-        if self.raft.server_metrics().borrow().state == ServerState::Leader {
-            let acknowledged = self.raft.data_metrics().borrow().millis_since_quorum_ack;
-            return acknowledged.is_none_or(|ms| Duration::from_millis(ms) < lease);
+        if self.raft.server_metrics().borrow_watched().state == ServerState::Leader {
+            let acknowledged = self.raft.data_metrics().borrow_watched().last_quorum_acked;
+            return acknowledged.is_none_or(|at| at.elapsed() < lease);
         }
         self.peers.contacts().is_led(lease)
     }
@@ -161,7 +164,7 @@ impl RaftService for Service {
     async fn append(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
         let (from, rpc) = self.receive(request.get_ref()).await?;
         self.inbox.lock().expire(Instant::now());
-        let applied = self.raft.data_metrics().borrow().last_applied;
+        let applied = self.raft.data_metrics().borrow_watched().last_applied;
         self.peers.rollback.admit_append(&rpc, request.get_ref().previous_crc, applied)?;
 
         for confirmation in &request.get_ref().confirmations {
@@ -175,9 +178,9 @@ impl RaftService for Service {
             self.peers.rollback.save_confirmations();
         }
 
-        let reply = self.raft.append_entries(rpc).await.map_err(raft_failed)?;
+        let reply = AppendReply::from(self.raft.append_entries(rpc).await.map_err(raft_failed)?);
         let mut answer = self.answer(from, &reply)?;
-        if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(reply, AppendReply::HigherVote(_)) {
             answer.get_mut().cannot_call_back = self.peers.contacts().led(from, request.get_ref().lacks_majority);
             if let Some(line) = PeerConnection::of(&request) {
                 line.mark_leader(from);
@@ -195,8 +198,8 @@ impl RaftService for Service {
         if let Some(failure) = &*self.failure.borrow() {
             return Err(Status::unavailable(format!("this node has stopped: {failure}")));
         }
-        let membership = self.raft.server_metrics().borrow().membership_config.clone();
-        let data = self.raft.data_metrics().borrow().clone();
+        let membership = self.raft.server_metrics().borrow_watched().membership_config.clone();
+        let data = self.raft.data_metrics().borrow_watched().clone();
         let (last_log, applied) = (data.last_log, data.last_applied);
         let is_electing = self.peers.slowness().is_electing(Instant::now());
         let voter = Voter { last_log, applied, membership: &membership, is_led: self.is_led(), is_electing };
@@ -221,11 +224,15 @@ impl RaftService for Service {
     }
 
     async fn vote(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
-        let (from, rpc): (u64, VoteRequest<NodeId>) = self.receive(request.get_ref()).await?;
+        let (from, Candidacy { vote, last_log_id }) = self.receive(request.get_ref()).await?;
         let memory = self.peers.rollback.memory();
-        memory.admit_candidate(rpc.last_log_id)?;
-        memory.admit_leader(rpc.vote)?;
+        memory.admit_candidate(last_log_id)?;
+        memory.admit_leader(vote)?;
 
+        // openraft's lease never ends, and only a hand-over by this node's leader passes it. So each election counts as
+        // one: the candidate's pre-vote has shown that a majority has no leader, or the leader has asked for it.
+        let followed = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(raft_failed)?;
+        let rpc = VoteRequest { vote, last_log_id, leadership_transfer_from: Some(followed) };
         let reply = self.raft.vote(rpc).await.map_err(raft_failed)?;
         self.answer(from, &reply)
     }
@@ -238,7 +245,7 @@ impl RaftService for Service {
         self.peers.rollback.memory().admit_leader(vote)?;
 
         // A deposed leader must not displace the upload of the current one.
-        let is_current = vote >= self.raft.server_metrics().borrow().vote;
+        let is_current = vote >= self.raft.server_metrics().borrow_watched().vote;
         if !is_current {
             return Ok(Response::new(PieceReply { received: 0, has_higher_vote: true }));
         }
@@ -259,14 +266,14 @@ impl RaftService for Service {
         let (vote, meta): (Vote, Meta) = decode(&first.header)?;
         self.peers.rollback.memory().admit_leader(vote)?;
 
-        let is_current = vote >= self.raft.server_metrics().borrow().vote;
+        let is_current = vote >= self.raft.server_metrics().borrow_watched().vote;
         let _sending = is_current.then(|| self.peers.contacts().snapshot_started());
         let data = match first.upload {
             Some(upload) => self.inbox.lock().take(upload)?,
             None => receive_stream(parts, first.crc).await?,
         };
 
-        let snapshot = openraft::Snapshot { meta, snapshot: Box::new(SnapshotBytes::Here(data)) };
+        let snapshot = Snapshot { meta, snapshot: SnapshotBytes::Here(data) };
         let reply = self.raft.install_full_snapshot(vote, snapshot).await.map_err(raft_failed)?;
         self.answer(from, &reply)
     }
@@ -354,7 +361,7 @@ impl RaftService for Service {
     async fn take_over(&self, request: Request<TakeOverRequest>) -> Result<Response<TakeOverReply>, Status> {
         let request = request.into_inner();
         let from = self.check_member(request.envelope).await?;
-        if self.raft.server_metrics().borrow().current_leader != Some(from) {
+        if self.raft.server_metrics().borrow_watched().current_leader != Some(from) {
             return Err(Status::failed_precondition(format!("it does not follow node {from}")));
         }
         self.peers.rollback.memory().may_lead()?;

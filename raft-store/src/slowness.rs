@@ -1,6 +1,6 @@
 //! How slow this member's disk and CPU are, and how much longer it therefore waits for the others. No clock.
 //!
-//! openraft handles no message and sends no heartbeat while it waits for the disk or for a CPU. A member that is slow
+//! A member's heartbeats and answers are late while it waits for the disk or for a CPU. A member that is slow
 //! itself would be no better leader, so it allows the others as much delay as it has. A majority of fast members keeps
 //! the configured timeouts, and replaces a slow leader.
 //!
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::runtime::{LONGEST_CALL, LONGEST_VOTE};
+use crate::transport::{LONGEST_CALL, LONGEST_VOTE};
 
 /// Shorter delays occur on every machine, and the configured timeouts cover them.
 const MIN_DELAY: Duration = Duration::from_millis(50);

@@ -6,11 +6,12 @@
 //! openraft is fully generic and would be compiled again in each crate that has an application. So it gets a type
 //! without the application's parameter, which uses a trait object.
 
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft::storage::RaftStateMachine;
-use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageIOError};
+use futures_util::{Stream, StreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::watch;
 
@@ -22,11 +23,13 @@ use crate::format::{self, Meta, SNAPSHOT_FILE};
 use crate::levels::{self, Levels};
 use crate::member_runtime::run_blocking;
 use crate::snapshot_watermark::SnapshotWatermark;
-use crate::types::{Blob, Entry, LogId, Replies, SnapshotBytes, StorageError, StoredMembership, TypeConfig};
+use crate::types::{Blob, Entry, LogId, Replies, Snapshot, SnapshotBytes, StoredMembership, TypeConfig};
 use crate::unsynced_appends::UnsyncedAppends;
 
 /// Length of the application's version before its snapshot.
 const VERSION_BYTES: usize = 2;
+/// Maximum number of entries that are applied under one lock of the state.
+const MAX_APPLIED_TOGETHER: usize = 4096;
 
 /// The state, shared with readers.
 pub(crate) struct Shared<A> {
@@ -54,7 +57,7 @@ impl<A: Application> Shared<A> {
 /// The operations on the state. None of them is asynchronous.
 trait ErasedState: Send + Sync {
     fn applied(&self) -> (Option<LogId>, StoredMembership);
-    fn apply(&self, entries: &mut dyn Iterator<Item = Entry>) -> Result<Vec<Replies>, Box<StorageError>>;
+    fn apply(&self, entries: &mut dyn Iterator<Item = Entry>) -> io::Result<Vec<Replies>>;
     /// Returns the state's last entry, its membership, and the application's versioned bytes.
     fn snapshot(&self) -> (Option<LogId>, StoredMembership, Vec<u8>);
     /// Decodes a leader's snapshot. The returned function replaces the state by it.
@@ -80,8 +83,6 @@ struct SnapshotFile {
     current: Mutex<Option<Meta>>,
     /// Locked during a replacement, so that an older snapshot never overwrites a newer one.
     replacing: Mutex<()>,
-    /// Distinguishes snapshots with the same log id.
-    count: AtomicU64,
 }
 
 impl StateMachine {
@@ -104,13 +105,13 @@ impl StateMachine {
         let (applied, _) = watch::channel(inner.last_applied.map_or(0, |id| id.index));
         levels.activate(inner.app.level());
         let covered = Arc::new(SnapshotWatermark::new(inner.last_applied));
-        let (current, replacing, count) = (Mutex::new(current), Mutex::default(), AtomicU64::new(0));
-        let snapshots = Arc::new(SnapshotFile { engine, pace, covered, current, replacing, count });
+        let (current, replacing) = (Mutex::new(current), Mutex::default());
+        let snapshots = Arc::new(SnapshotFile { engine, pace, covered, current, replacing });
         let shared = Arc::new(Shared { inner: RwLock::new(inner), applied, levels });
         Ok((StateMachine { machine: shared.clone(), snapshots, ahead: Arc::default() }, shared))
     }
 
-    /// The commands that are ahead of the leader's disk. They are not applied until they are durable.
+    /// The entries that are ahead of the disk. They are not applied until they are durable.
     pub(crate) fn ahead(&self) -> Arc<UnsyncedAppends> {
         self.ahead.clone()
     }
@@ -121,8 +122,8 @@ impl StateMachine {
     }
 
     /// Stores a leader's snapshot on disk. The returned function replaces the state by it.
-    async fn receive(&self, meta: &Meta, snapshot: Vec<u8>) -> Result<Install, StorageError> {
-        let install = run_blocking(|| self.machine.clone().restore(&snapshot)).map_err(|e| snapshot_failed(&e))?;
+    async fn receive(&self, meta: &Meta, snapshot: Vec<u8>) -> io::Result<Install> {
+        let install = run_blocking(|| self.machine.clone().restore(&snapshot)).map_err(io::Error::other)?;
         let (snapshots, meta) = (self.snapshots.clone(), meta.clone());
         self.snapshots.blocking(move || snapshots.store_snapshot(&meta, &snapshot)).await?;
         Ok(install)
@@ -132,12 +133,11 @@ impl StateMachine {
 /// The state in the format of the `snapshot` file.
 pub(crate) fn backup_of<A: Application>(shared: &Shared<A>) -> Result<Vec<u8>, EngineError> {
     let (last_log_id, last_membership, data) = ErasedState::snapshot(shared);
-    let snapshot_id = format!("backup-{}", format::log_id_text(last_log_id.as_ref()));
-    format::encode_snapshot_file(&SnapshotMeta { last_log_id, last_membership, snapshot_id }, &data)
+    format::encode_snapshot_file(&Meta { last_log_id, last_membership }, &data)
 }
 
 /// Applies log entries without openraft.
-pub(crate) fn apply_to<A: Application>(shared: &Shared<A>, entries: Vec<Entry>) -> Result<(), Box<StorageError>> {
+pub(crate) fn apply_to<A: Application>(shared: &Shared<A>, entries: Vec<Entry>) -> io::Result<()> {
     ErasedState::apply(shared, &mut entries.into_iter()).map(drop)
 }
 
@@ -198,7 +198,7 @@ impl SnapshotFile {
     }
 
     /// Reads the snapshot with this metadata. `None`: another one has replaced it.
-    async fn read(&self, meta: Meta) -> Result<Option<Vec<u8>>, StorageError> {
+    async fn read(&self, meta: Meta) -> io::Result<Option<Vec<u8>>> {
         let engine = self.engine.clone();
         let read =
             move || engine.read_file(SNAPSHOT_FILE)?.map(|bytes| format::decode_snapshot_file(&bytes)).transpose();
@@ -209,22 +209,15 @@ impl SnapshotFile {
     async fn blocking<T: Send + 'static>(
         &self,
         f: impl FnOnce() -> Result<T, EngineError> + Send + 'static,
-    ) -> Result<T, StorageError> {
+    ) -> io::Result<T> {
         if let Some(pace) = &self.pace {
             tokio::time::sleep(pace()).await;
         }
         if self.engine.is_in_memory() {
-            return f().map_err(|e| snapshot_failed(&e));
+            return f().map_err(io::Error::other);
         }
-        match tokio::task::spawn_blocking(f).await {
-            Ok(result) => result.map_err(|e| snapshot_failed(&e)),
-            Err(e) => Err(snapshot_failed(&e)),
-        }
+        tokio::task::spawn_blocking(f).await?.map_err(io::Error::other)
     }
-}
-
-fn snapshot_failed(e: &(impl std::error::Error + 'static)) -> StorageError {
-    StorageIOError::write_snapshot(None, AnyError::new(e)).into()
 }
 
 impl<A: Application> Inner<A> {
@@ -265,7 +258,7 @@ impl<A: Application> ErasedState for Shared<A> {
         (inner.last_applied, inner.membership.clone())
     }
 
-    fn apply(&self, entries: &mut dyn Iterator<Item = Entry>) -> Result<Vec<Replies>, Box<StorageError>> {
+    fn apply(&self, entries: &mut dyn Iterator<Item = Entry>) -> io::Result<Vec<Replies>> {
         let mut replies = Vec::new();
         let mut last = None;
         {
@@ -277,8 +270,7 @@ impl<A: Application> ErasedState for Shared<A> {
                 let id = entry.log_id;
                 last = Some(id.index);
                 let applied = inner.apply(entry, self.levels.newest());
-                replies
-                    .push(applied.map_err(|what| Box::new(StorageIOError::apply(id, AnyError::error(what)).into()))?);
+                replies.push(applied.map_err(|what| io::Error::other(format!("entry {}: {what}", id.index)))?);
             }
             self.levels.activate(inner.app.level());
         }
@@ -307,50 +299,54 @@ impl<A: Application> ErasedState for Shared<A> {
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = SnapshotBytes;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok(self.machine.applied())
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Replies>, StorageError>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let entries: Vec<_> = entries.into_iter().collect();
-        let durable = self.ahead.wait_durable(entries.last().map(|entry| entry.log_id)).await;
-        durable.map_err(|e| StorageIOError::write_logs(AnyError::new(&e)))?;
-        self.machine.apply(&mut entries.into_iter()).map_err(|error| *error)
+        let mut batches = entries.chunks(MAX_APPLIED_TOGETHER);
+        while let Some(batch) = batches.next().await {
+            let (entries, responders): (Vec<Entry>, Vec<_>) = batch.into_iter().collect::<io::Result<_>>()?;
+            self.ahead.wait_durable(entries.last().map(|entry| entry.log_id)).await.map_err(io::Error::other)?;
+            let replies = self.machine.apply(&mut entries.into_iter())?;
+
+            // Only now, so that a proposer's next read sees its command.
+            for (responder, reply) in responders.into_iter().zip(replies) {
+                if let Some(responder) = responder {
+                    responder.send(reply);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Serializes the state at once, between two applies, so that the builder needs no lock later.
     async fn get_snapshot_builder(&mut self) -> Builder {
         let (last_log_id, last_membership, data) = run_blocking(|| self.machine.snapshot());
-        let count = self.snapshots.count.fetch_add(1, Ordering::Relaxed);
-        let snapshot_id = format!("{}-{count}", format::log_id_text(last_log_id.as_ref()));
-        let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id };
+        let meta = Meta { last_log_id, last_membership };
         Builder { snapshots: self.snapshots.clone(), meta, data }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotBytes>, StorageError> {
-        Ok(Box::new(SnapshotBytes::Here(Vec::new())))
-    }
-
-    async fn install_snapshot(&mut self, meta: &Meta, snapshot: Box<SnapshotBytes>) -> Result<(), StorageError> {
+    async fn install_snapshot(&mut self, meta: &Meta, snapshot: SnapshotBytes) -> io::Result<()> {
         // Purging the log waits for this snapshot, so it must get the error.
-        let failed = |e: &StorageError| self.snapshots.covered.fail(EngineError::Io(e.to_string()));
+        let failed = |e: &io::Error| self.snapshots.covered.fail(EngineError::Io(e.to_string()));
         let snapshot = snapshot.bytes().await?.unwrap_or_default();
         let install = self.receive(meta, snapshot).await.inspect_err(failed)?;
         install(meta);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let Some(meta) = self.snapshots.current().clone() else { return Ok(None) };
         let (snapshots, wanted) = (self.snapshots.clone(), meta.clone());
         let read = tokio::spawn(async move { snapshots.read(wanted).await });
-        Ok(Some(Snapshot { meta, snapshot: Box::new(SnapshotBytes::Read(read)) }))
+        Ok(Some(Snapshot { meta, snapshot: SnapshotBytes::Read(read) }))
     }
 }
 
@@ -362,10 +358,12 @@ pub(crate) struct Builder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
+    type SnapshotData = SnapshotBytes;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let (snapshots, meta, data) = (self.snapshots.clone(), self.meta.clone(), std::mem::take(&mut self.data));
         let data = self.snapshots.blocking(move || snapshots.store_snapshot(&meta, &data).map(|()| data)).await?;
-        Ok(Snapshot { meta: self.meta.clone(), snapshot: Box::new(SnapshotBytes::Here(data)) })
+        Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotBytes::Here(data) })
     }
 }
 

@@ -1,10 +1,10 @@
 //! The directory of a node that does not run: a backup of it, and a new cluster from it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use openraft::{CommittedLeaderId, EntryPayload, Membership};
+use openraft::{EntryPayload, Membership};
 
 use crate::app::Application;
 use crate::engine::{Engine, EngineError, Op, SledEngine};
@@ -19,7 +19,7 @@ use crate::open::{self, Opened};
 use crate::state::{self, StateMachine, restore_failed};
 use crate::status::Member;
 use crate::transport::check_addr;
-use crate::types::{Entry, LogId, Vote};
+use crate::types::{Entry, LOWEST_LOG_ID, LogId, NO_VOTE, Vote, log_id};
 
 /// A locked directory. Its state includes the whole log: entries that this node did not see committed may have been
 /// acknowledged by the others.
@@ -119,7 +119,7 @@ impl StoppedNode {
 
         let write = || {
             self.engine.write_file(format::SNAPSHOT_FILE, &format::encode_snapshot_file(&meta, &data)?)?;
-            self.engine.write(vec![put(format::KEY_PURGED, &meta.last_log_id.unwrap_or_default())?])?;
+            self.engine.write(vec![put(format::KEY_PURGED, &meta.last_log_id.unwrap_or(LOWEST_LOG_ID))?])?;
             self.engine.sync()
         };
         write().map_err(failed)
@@ -129,11 +129,11 @@ impl StoppedNode {
         let id = self.id();
         let identity = Identity { node_id: id, incarnation: rand::random::<u64>() | 1 };
         let covered = self.opened.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
-        let last = self.entries.last().map(|entry| entry.log_id).or(covered).unwrap_or_default();
-        let term = self.opened.bounds.vote.unwrap_or_default().leader_id.term.max(last.leader_id.term) + 1;
-        let log_id = LogId::new(CommittedLeaderId::new(term, id), last.index + 1);
+        let last = self.entries.last().map(|entry| entry.log_id).or(covered).unwrap_or(LOWEST_LOG_ID);
+        let term = self.opened.bounds.vote.unwrap_or(NO_VOTE).leader_id.term.max(last.leader_id.term) + 1;
+        let log_id = log_id(term, id, last.index + 1);
         let member = Member { addr: addr.to_owned(), incarnation: identity.incarnation };
-        let alone = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)]));
+        let alone = Membership::from(BTreeMap::from([(id, member)]));
         let mut batch = vec![
             Op::Put(KEY_IDENTITY.to_vec(), format::encode_identity(identity, FORMAT_WITHOUT_JOURNAL)?),
             put(KEY_VOTE, &Vote::new(term, id))?,

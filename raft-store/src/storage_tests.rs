@@ -5,9 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use openraft::testing::{StoreBuilder, Suite};
-use openraft::{CommittedLeaderId, EntryPayload, RaftLogReader, RaftSnapshotBuilder, SnapshotMeta};
+use openraft::StorageError;
+use openraft::storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, SnapshotMeta};
 use proptest::prelude::*;
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -24,7 +25,7 @@ use crate::log_store::LogStore;
 use crate::open::{Opened, begin_writing, open};
 use crate::snapshot_watermark::SnapshotWatermark;
 use crate::state::StateMachine;
-use crate::types::{Entry, LogId, Proposal, SnapshotBytes, StorageError, TypeConfig, Vote};
+use crate::types::{Entry, LogId, Proposal, SnapshotBytes, TypeConfig, Vote};
 use crate::unsynced_appends::UnsyncedAppends;
 
 /// Sums up its commands.
@@ -68,7 +69,7 @@ fn log_store(engine: &Arc<dyn Engine>, opened: &Opened) -> LogStore {
 struct OnSled;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for OnSled {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let engine: Arc<dyn Engine> = Arc::new(SledEngine::open(&dir.path().join("node")).unwrap());
         let opened = open_dir(&engine).unwrap();
@@ -81,7 +82,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for OnSled {
 struct OnCrashEngine;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine> for OnCrashEngine {
-    async fn build(&self) -> Result<((), LogStore, StateMachine), StorageError> {
+    async fn build(&self) -> Result<((), LogStore, StateMachine), StorageError<TypeConfig>> {
         let engine: Arc<dyn Engine> = Arc::new(CrashEngine::new());
         let opened = open_dir(&engine).unwrap();
         let machine = StateMachine::new(engine.clone(), None, Counter::default(), None, levels()).unwrap().0;
@@ -91,16 +92,16 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for OnCrashEngine {
 
 #[test]
 fn sled_passes_openrafts_suite() {
-    Suite::test_all(OnSled).unwrap();
+    runtime().block_on(Suite::test_all(OnSled)).unwrap();
 }
 
 #[test]
 fn the_crash_engine_passes_openrafts_suite() {
-    Suite::test_all(OnCrashEngine).unwrap();
+    runtime().block_on(Suite::test_all(OnCrashEngine)).unwrap();
 }
 
 fn log_id(term: u64, index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(term, 1), index)
+    crate::types::log_id(term, 1, index)
 }
 
 fn entry(term: u64, index: u64) -> Entry {
@@ -169,7 +170,11 @@ async fn take(store: &mut LogStore, engine: &Arc<dyn Engine>, before: &Model, st
         Step::Truncate(keep) => {
             let keep = (*keep).max(before.committed.saturating_sub(before.purged)).min(before.entries.len() as u64);
             after.entries.truncate(usize::try_from(keep).unwrap());
-            store.truncate(log_id(before.term, before.purged + keep)).await.map_err(drop)
+            let kept = match after.entries.last() {
+                Some(term) => Some(log_id(*term, after.next() - 1)),
+                None => store.get_log_state().await.unwrap().last_purged_log_id,
+            };
+            store.truncate_after(kept).await.map_err(drop)
         }
         Step::Purge(n) => {
             let n = (*n).min(before.entries.len() as u64);
@@ -268,7 +273,7 @@ proptest! {
 }
 
 /// A snapshot of a counter at `count`, as the transport delivers it.
-async fn snapshot_of(count: u64) -> Box<SnapshotBytes> {
+async fn snapshot_of(count: u64) -> SnapshotBytes {
     let mut machine = StateMachine::new(Arc::new(CrashEngine::new()), None, Counter(count), None, levels()).unwrap().0;
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap().snapshot
 }
@@ -281,8 +286,9 @@ async fn a_snapshot_that_was_replaced_before_it_was_read_is_not_sent_for_the_new
     let first = machine.get_current_snapshot().await.unwrap().unwrap();
     assert!(first.snapshot.bytes().await.unwrap().is_some());
     let first = machine.get_current_snapshot().await.unwrap().unwrap();
+    let newer = SnapshotMeta { last_log_id: Some(log_id(1, 1)), ..SnapshotMeta::default() };
     // The task that reads the first snapshot has not run yet.
-    machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    machine.install_snapshot(&newer, snapshot_of(8).await).await.unwrap();
     assert!(first.snapshot.bytes().await.unwrap().is_none());
 }
 
@@ -489,7 +495,7 @@ fn a_sled_file_full_of_rubbish_is_refused() {
 }
 
 #[test]
-fn only_a_leaders_commands_are_reported_before_they_are_durable() {
+fn one_append_is_ahead_of_the_disk_and_is_reported_when_it_is_durable() {
     const SYNC: Duration = Duration::from_millis(10);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     runtime.block_on(async {
@@ -498,32 +504,26 @@ fn only_a_leaders_commands_are_reported_before_they_are_durable() {
         let flusher = Flusher::simulated(engine.clone(), Arc::new(|| SYNC));
         let (covered, ahead) = (Arc::new(SnapshotWatermark::new(None)), Arc::<UnsyncedAppends>::default());
         let store = LogStore::new(engine.clone(), flusher.clone(), covered.clone(), opened.bounds);
-        let mut store = store.leading_as(1, ahead.clone());
-        let took = async |step: &str, syncs: u32, store: &mut LogStore, index: u64| {
-            let began = Instant::now();
-            store.blocking_append([entry(3, index)]).await.unwrap();
-            assert_eq!(began.elapsed(), SYNC * syncs, "{step}");
-        };
-        store.save_vote(&Vote::new(3, 1)).await.unwrap();
-        took("no leader yet", 1, &mut store, 0).await;
-        store.save_vote(&Vote::new_committed(3, 1)).await.unwrap();
-        took("the leader", 0, &mut store, 1).await;
+        let mut store = store.of_node(1, ahead.clone());
         let began = Instant::now();
+        store.blocking_append([entry(3, 0)]).await.unwrap();
+        assert_eq!(began.elapsed(), SYNC);
+
+        let began = Instant::now();
+        store.append([entry(3, 1)], IOFlushed::noop()).await.unwrap();
         ahead.wait_durable(Some(log_id(3, 0))).await.unwrap();
         assert_eq!(began.elapsed(), Duration::ZERO, "earlier entries are durable");
-        ahead.wait_durable(Some(log_id(3, 1))).await.unwrap();
-        assert_eq!(began.elapsed(), SYNC);
-        took("the leader again", 0, &mut store, 2).await;
-        took("one is ahead at most", 1, &mut store, 3).await;
-        store.save_vote(&Vote::new_committed(4, 2)).await.unwrap();
-        took("another one's follower", 1, &mut store, 4).await;
+        store.append([entry(3, 2)], IOFlushed::noop()).await.unwrap();
+        assert_eq!(began.elapsed(), SYNC, "one is ahead at most");
+        ahead.wait_durable(Some(log_id(3, 2))).await.unwrap();
+        assert_eq!(began.elapsed(), SYNC * 2);
 
         // The old leadership is over after a restart, because entries that the leader had sent before the crash may be
         // missing here.
         store.save_vote(&Vote::new_committed(5, 1)).await.unwrap();
         let again =
             || LogStore::new(engine.clone(), flusher.clone(), covered.clone(), open_dir(&engine).unwrap().bounds);
-        assert_eq!(again().leading_as(1, Arc::default()).read_vote().await.unwrap(), Some(Vote::new(5, 1)));
-        assert_eq!(again().leading_as(2, Arc::default()).read_vote().await.unwrap(), Some(Vote::new_committed(5, 1)));
+        assert_eq!(again().of_node(1, Arc::default()).read_vote().await.unwrap(), Some(Vote::new(5, 1)));
+        assert_eq!(again().of_node(2, Arc::default()).read_vote().await.unwrap(), Some(Vote::new_committed(5, 1)));
     });
 }

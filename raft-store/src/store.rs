@@ -14,6 +14,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::rt::WatchReceiver;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
@@ -175,7 +176,7 @@ impl<A: Application> Store<A> {
     /// Pauses between two attempts. A new leader ends the pause.
     async fn pause(&self, deadline: Instant) {
         let mut server = self.inner.raft.server_metrics();
-        server.mark_unchanged();
+        drop(server.borrow_and_update());
         let pause = if self.has_quorum() { RETRY_PAUSE } else { NO_QUORUM_PAUSE };
         let new_leader = async {
             if server.changed().await.is_err() {

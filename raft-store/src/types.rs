@@ -2,54 +2,61 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fmt, io};
 
 use bytes::Bytes;
-use openraft::{AnyError, StorageIOError};
+use openraft::impls::leader_id_adv::LeaderId;
+use openraft::type_config::alias;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::task::JoinHandle;
 
-use crate::runtime::Runtime;
+use crate::state::StateMachine;
 use crate::status::Member;
 
 openraft::declare_raft_types!(
-    /// Opaque commands and replies; members with addresses; a snapshot is one byte string, which may still be loading.
+    /// Opaque commands and replies; members with addresses.
     pub(crate) TypeConfig:
         D = Proposal,
         R = Replies,
         NodeId = u64,
         Node = Member,
-        Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = SnapshotBytes,
-        AsyncRuntime = Runtime,
 );
 
 pub(crate) type NodeId = u64;
-pub(crate) type LogId = openraft::LogId<NodeId>;
-pub(crate) type Vote = openraft::Vote<NodeId>;
-pub(crate) type Entry = openraft::Entry<TypeConfig>;
-pub(crate) type StorageError = openraft::StorageError<NodeId>;
-pub(crate) type StoredMembership = openraft::StoredMembership<NodeId, Member>;
-pub(crate) type Raft = openraft::Raft<TypeConfig>;
-pub(crate) type Metrics = openraft::RaftMetrics<NodeId, Member>;
+pub(crate) type LogId = openraft::LogId<LeaderId<u64, NodeId>>;
+pub(crate) type Vote = openraft::Vote<LeaderId<u64, NodeId>>;
+pub(crate) type Entry = alias::DefaultEntryOf<TypeConfig>;
+pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
+pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, SnapshotBytes>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
+
+/// The vote of a node that has saved none. Every other vote is higher.
+pub(crate) const NO_VOTE: Vote = Vote { leader_id: LeaderId { term: 0, node_id: 0 }, committed: false };
+
+/// A log id that no entry is below.
+pub(crate) const LOWEST_LOG_ID: LogId = LogId { leader_id: NO_VOTE.leader_id, index: 0 };
+
+/// The id of the entry that node `leader` has appended at `index`, in its `term`.
+pub(crate) fn log_id(term: u64, leader: NodeId, index: u64) -> LogId {
+    LogId::new(LeaderId { term, node_id: leader }, index)
+}
 
 /// A snapshot's data: the application's versioned bytes.
 #[derive(Debug)]
 pub(crate) enum SnapshotBytes {
     Here(Vec<u8>),
     /// Being read from the disk. openraft applies nothing while it waits for a snapshot, so it gets this at once.
-    Read(JoinHandle<Result<Option<Vec<u8>>, StorageError>>),
+    Read(JoinHandle<io::Result<Option<Vec<u8>>>>),
 }
 
 impl SnapshotBytes {
     /// The bytes. `None`: another snapshot has replaced this one on disk.
-    pub(crate) async fn bytes(self) -> Result<Option<Vec<u8>>, StorageError> {
+    pub(crate) async fn bytes(self) -> io::Result<Option<Vec<u8>>> {
         match self {
             SnapshotBytes::Here(bytes) => Ok(Some(bytes)),
-            SnapshotBytes::Read(reading) => match reading.await {
-                Ok(read) => read,
-                Err(e) => Err(StorageIOError::read_snapshot(None, AnyError::new(&e)).into()),
-            },
+            SnapshotBytes::Read(reading) => reading.await?,
         }
     }
 }
@@ -58,8 +65,8 @@ impl SnapshotBytes {
 #[derive(Clone, PartialEq, Eq, Default)]
 pub(crate) struct Blob(pub(crate) Bytes);
 
-impl std::fmt::Debug for Blob {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Debug for Blob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
 }
@@ -75,7 +82,7 @@ impl<'de> Deserialize<'de> for Blob {
         struct BlobVisitor;
         impl<'de> Visitor<'de> for BlobVisitor {
             type Value = Blob;
-            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("bytes")
             }
             fn visit_bytes<E>(self, v: &[u8]) -> Result<Blob, E> {
@@ -100,8 +107,8 @@ impl<'de> Deserialize<'de> for Blob {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Proposal {
     pub(crate) commands: Vec<Blob>,
-    /// Set when this node's log accepts the proposal. openraft returns `ForwardToLeader` for proposals that it never
-    /// accepted, and for those that it accepted and later truncated. Only the former may be proposed again.
+    /// Set when this node's log accepts the proposal. Until then no other member can have it, so after an error it may
+    /// be proposed again.
     #[serde(skip)]
     pub(crate) taken: Option<Arc<AtomicBool>>,
 }
@@ -111,6 +118,12 @@ impl Proposal {
         if let Some(taken) = &self.taken {
             taken.store(true, Ordering::Release);
         }
+    }
+}
+
+impl fmt::Display for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} commands", self.commands.len())
     }
 }
 

@@ -1,22 +1,20 @@
-//! Log entries that the leader replicates before they are durable on its own disk.
+//! Log entries that are written, but not durable on this node's disk yet.
 //!
-//! openraft appends an entry, waits for the disk, and only then sends the entry to the followers. This store reports a
-//! leader's commands as written at once, so that the leader's disk and the followers work in parallel. openraft may
-//! then commit an entry that is not on this disk yet. Until it is, the entry is not applied here, and no message with
-//! its commit index leaves. So a majority that includes this node has an entry on disk before the entry has any effect.
-//! After a loss of power the entry may be missing here and present on other nodes, as with any entry that has no
-//! majority.
+//! openraft sends a leader's entries to the followers while the leader's disk syncs them, and the followers alone may
+//! then commit an entry. Until this disk has it too, the entry is not applied here, and no message with its commit
+//! index leaves. That has two uses:
 //!
-//! At most one append is ahead of the disk. A leader with a hanging disk sends nothing, so the followers elect another
-//! one.
+//! - A leader with a hanging disk sends nothing, so the followers elect another one.
+//! - A node has every entry that it calls committed, also after a loss of power. `rollback` relies on that.
+//!
+//! At most one append is ahead of the disk.
 
 use tokio::sync::watch;
 
 use crate::engine::EngineError;
 use crate::types::LogId;
 
-/// The first entry that openraft takes for durable and the disk does not have yet, or the error that prevents
-/// durability.
+/// The first entry that the disk does not have yet, or the error that prevents durability.
 #[derive(Debug)]
 pub(crate) struct UnsyncedAppends(watch::Sender<Result<Option<LogId>, EngineError>>);
 
@@ -27,7 +25,7 @@ impl Default for UnsyncedAppends {
 }
 
 impl UnsyncedAppends {
-    /// Entries from `first` on are reported to openraft before they are durable.
+    /// Entries from `first` on are written, and wait for their sync.
     pub(crate) fn begin(&self, first: LogId) {
         drop(self.0.send_replace(Ok(Some(first))));
     }
@@ -37,7 +35,7 @@ impl UnsyncedAppends {
         drop(self.0.send_replace(durable.map(|()| None)));
     }
 
-    /// Waits until every entry that was reported as written is durable.
+    /// Waits until every written entry is durable.
     ///
     /// # Errors
     /// The disk failed.

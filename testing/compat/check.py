@@ -66,7 +66,7 @@ def write_program(commit: str, crates: list[str]) -> Program:
     libraries = toolchain.compile_libraries(workspace)
     documents = toolchain.document(workspace)
     if (version := documents[0]["format_version"]) != FORMAT_VERSION:
-        print(f"warning: rustdoc's JSON has version {version}; if the check fails, use Rust 1.95", file=sys.stderr)
+        print(f"warning: rustdoc's JSON has version {version}; if the check fails, use Rust 1.100", file=sys.stderr)
     release = Release(documents)
     uses = list(uses_of_release(release, [crate for crate in crates if crate in release.roots]))
     paths = public_paths({defined for use in uses for defined in DEFINITION.findall(use.code)}, libraries)

@@ -159,8 +159,7 @@ fn two_programs_greet_each_other_by_sockets_as_root() {
     let dir = terminal.dir.path().to_owned();
     symlink(format!("{REPOSITORY}/host"), dir.join("host")).unwrap();
     fs::create_dir(dir.join("target")).unwrap();
-    // Cargo puts the library beside this test.
-    symlink(std::env::current_exe().unwrap().with_file_name(""), dir.join("target/release")).unwrap();
+    symlink(dmux_tiers::folder_of_shared_library("dmux-metanet"), dir.join("target/release")).unwrap();
     let last = block(manual(SOCKETS), "lab").lines().map(|line| terminal.run(line)).last();
     assert_eq!(last.unwrap(), "alice: hi\n");
     terminal.prints(4, &["bob: hi"]);

@@ -1,4 +1,6 @@
-//! The hand-over of the leadership (section 3.10 of Ongaro's dissertation), which openraft 0.9 lacks.
+//! The hand-over of the leadership (section 3.10 of Ongaro's dissertation).
+//!
+//! openraft's own hand-over needs a call that members of release 0.1.2 and earlier lack.
 
 use std::time::Duration;
 
@@ -87,8 +89,8 @@ impl Members {
         let pause = Pause::begin(self);
         self.wait_caught_up(id, deadline).await?;
         pause.stop_heartbeats();
-        // Voters refuse candidates for the time of openraft's lease, and a heartbeat may still be under way.
-        sleep(timeouts.openraft_lease + timeouts.tick).await;
+        // Voters of earlier releases refuse candidates for a while, and a heartbeat may still be under way.
+        sleep(timeouts.earlier_lease + timeouts.tick).await;
         self.wait_caught_up(id, deadline).await?;
         remote.take_over(id, addr, left()).await.map_err(refused)?;
         tracing::info!(leader = id, "this node has handed the leadership over");

@@ -7,10 +7,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use openraft::rt::WatchReceiver;
 use tokio::time::{Instant, timeout_at};
 
 use super::{ChangeError, Members};
-use crate::runtime::LONGEST_CALL;
+use crate::transport::LONGEST_CALL;
 use crate::types::{LogId, Metrics, Proposal, StoredMembership};
 
 /// What becomes of a node that loses its vote.
@@ -76,7 +77,7 @@ impl Members {
         // A task of its own, because the change has two steps, and the deadline must not end it after the first.
         let raft = self.raft.clone();
         let change = tokio::spawn(async move { raft.change_membership(voters, former == FormerVoter::Learns).await });
-        let changed = async { change.await.unwrap_or(Err(openraft::error::Fatal::Stopped.into())) };
+        let changed = async { change.await.unwrap_or(Err(openraft::errors::Fatal::Stopped.into())) };
         self.finish(deadline, changed).await
     }
 
@@ -92,7 +93,7 @@ impl Members {
         };
 
         let mut metrics = self.raft.metrics();
-        let stored = metrics.wait_for(|seen| NoQuorum::check(voters, &holders(seen, probe)).is_ok());
+        let stored = metrics.wait_until(|seen| NoQuorum::check(voters, &holders(seen, probe)).is_ok());
         // The outcome is read below, also after a timeout.
         drop(timeout_at(patience_ends, stored).await);
 
@@ -116,7 +117,7 @@ impl Members {
         let mut server = self.raft.server_metrics();
         loop {
             let is_due =
-                server.wait_for(|seen| seen.state.is_leader() && is_joint(&seen.membership_config)).await.is_ok();
+                server.wait_until(|seen| seen.state.is_leader() && is_joint(&seen.membership_config)).await.is_ok();
             if !is_due {
                 return;
             }

@@ -86,12 +86,11 @@ impl Confirmations {
 
 #[cfg(test)]
 mod tests {
-    use openraft::CommittedLeaderId;
 
     use super::*;
 
     fn at(term: u64, index: u64) -> LogId {
-        LogId::new(CommittedLeaderId::new(term, 1), index)
+        crate::types::log_id(term, 1, index)
     }
 
     fn of_three_voters() -> Confirmations {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::election::is_majority;
-use crate::types::{LogId, StoredMembership, Vote};
+use crate::types::{LOWEST_LOG_ID, LogId, NO_VOTE, StoredMembership, Vote};
 
 /// Whether a node has all that it has confirmed. `lost` is the newest entry that it is known to have lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,12 +131,12 @@ pub(crate) fn floor_of(
     membership: &StoredMembership,
     answers: &BTreeMap<u64, Option<Standing>>,
 ) -> Result<Floor, BTreeSet<u64>> {
-    let mut floor = Floor { vote: Vote::default(), last_log: lost };
+    let mut floor = Floor { vote: NO_VOTE, last_log: lost };
     for standing in answers.values().flatten() {
         if standing.vote > floor.vote {
             floor.vote = standing.vote;
         }
-        floor.last_log = floor.last_log.max(standing.last_log.unwrap_or_default());
+        floor.last_log = floor.last_log.max(standing.last_log.unwrap_or(LOWEST_LOG_ID));
     }
 
     let is_reliable = |id: u64| matches!(answers.get(&id), Some(Some(Standing { is_intact: true, .. })));
@@ -153,7 +153,7 @@ pub(crate) fn floor_of(
 
 #[cfg(test)]
 mod tests {
-    use openraft::{CommittedLeaderId, Membership};
+    use openraft::Membership;
 
     use super::*;
     use crate::status::Member;
@@ -161,12 +161,12 @@ mod tests {
     const ME: u64 = 1;
 
     fn at(term: u64, index: u64) -> LogId {
-        LogId::new(CommittedLeaderId::new(term, 2), index)
+        crate::types::log_id(term, 2, index)
     }
 
     fn voters(count: u64) -> StoredMembership {
         let nodes: BTreeMap<u64, Member> = (1..=count).map(|id| (id, Member::default())).collect();
-        StoredMembership::new(None, Membership::new(vec![(1..=count).collect()], nodes))
+        StoredMembership::new(None, Membership::new(vec![(1..=count).collect()], nodes).unwrap())
     }
 
     fn standing(term: u64, index: u64, is_intact: bool) -> Option<Standing> {

@@ -1,6 +1,6 @@
 //! Backup of the state to a file, and a new cluster from a backup.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ impl<A: Application> Store<A> {
         let engine: Arc<dyn Engine> = Arc::new(SledEngine::open(dir)?);
         let identity = Identity { node_id: id, incarnation: rand::random::<u64>() | 1 };
         let member = Member { addr: addr.to_owned(), incarnation: identity.incarnation };
-        let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)]));
+        let membership = Membership::from(BTreeMap::from([(id, member)]));
         let meta = SnapshotMeta { last_membership: StoredMembership::new(Some(last), membership), ..meta };
         let founded = format::encode_snapshot_file(&meta, &data)
             .and_then(|file| initialize_from_snapshot(&engine, identity, last, &file));

@@ -13,7 +13,7 @@ use super::builder::{Options, StoreBuilder};
 use super::{Inner, Store};
 use crate::app::Application;
 use crate::batcher::Batcher;
-use crate::config::{Listen, SnapshotPolicy, Start, StoreConfig, Timing};
+use crate::config::{Listen, SnapshotPolicy, Start, StoreConfig};
 use crate::election_task::run_election_task;
 use crate::engine::{Engine, SledEngine, WatchedEngine};
 use crate::error::{OpenStep, StoreError};
@@ -41,6 +41,9 @@ const MAX_PAYLOAD_ENTRIES: u64 = 4096;
 /// The transport's keepalive
 /// detects dead connections much earlier.
 const SNAPSHOT_TIMEOUT_MS: u64 = 120_000;
+/// openraft's leader lease in ms, so long that it never ends. A leader refuses commands once its lease has ended, which
+/// would happen on a slow line or disk. `leadership` decides that instead, and `service` lets votes pass the lease.
+const ENDLESS_LEASE_MS: u64 = 365 * 24 * 3600 * 1000;
 /// Minimum number of entries purged together, so that purges are rare.
 const PURGE_BATCH: u64 = 64;
 /// Delay of the sync of the commit index. Under load, the syncs of later entries cover it before.
@@ -165,7 +168,7 @@ impl<A: Application> Store<A> {
         let (machine, shared) = StateMachine::new(engine.clone(), pace, initial, opened.snapshot, levels.clone())
             .map_err(|e| restore_failed(&config.dir, &e))?;
         let log = LogStore::new(engine.clone(), flusher.clone(), machine.covered(), opened.bounds);
-        let log = log.leading_as(config.node_id, machine.ahead());
+        let log = log.of_node(config.node_id, machine.ahead());
 
         let rollback = RollbackGuard::open(config.node_id, log.clone(), engine.clone())
             .map_err(|e| StoreError::of_engine(e, OpenStep::Read, &config.dir))?;
@@ -188,13 +191,8 @@ impl<A: Application> Store<A> {
             }
         }
 
-        let raft_config = raft_config(config.timing, config.snapshots, patience.openraft_lease)?;
-        let network = Network {
-            peers: peers.clone(),
-            appended: log.appended(),
-            ahead: machine.ahead(),
-            paces: Default::default(),
-        };
+        let raft_config = raft_config(patience.tick, config.snapshots)?;
+        let network = Network { peers: peers.clone(), ahead: machine.ahead(), paces: Default::default() };
         let raft = start_raft(config.node_id, raft_config, network, log, machine).await?;
 
         let remote = Remote { peers: peers.clone() };
@@ -399,15 +397,16 @@ impl Role {
     }
 }
 
-fn raft_config(timing: Timing, snapshots: SnapshotPolicy, hold: Duration) -> Result<Config, StoreError> {
-    let hold_ms = u64::try_from(hold.as_millis()).unwrap_or(u64::MAX);
+fn raft_config(tick: Duration, snapshots: SnapshotPolicy) -> Result<Config, StoreError> {
     let config = Config {
         cluster_name: "dmux".to_owned(),
-        heartbeat_interval: u64::try_from(timing.heartbeat.as_millis()).unwrap_or(u64::MAX),
+        heartbeat_interval: u64::try_from(tick.as_millis()).unwrap_or(u64::MAX),
         // openraft uses the upper limit for its leader lease. The election task decides when elections start.
-        election_timeout_min: hold_ms.saturating_sub(1),
-        election_timeout_max: hold_ms,
+        election_timeout_min: ENDLESS_LEASE_MS - 1,
+        election_timeout_max: ENDLESS_LEASE_MS,
         enable_elect: false,
+        // A leader accepts that a follower's log goes back. `rollback` makes that safe.
+        allow_log_reversion: Some(true),
         install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
         max_payload_entries: MAX_PAYLOAD_ENTRIES,
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(snapshots.every),

@@ -3,8 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::ServerState;
-use openraft::error::Fatal;
+use openraft::errors::Fatal;
+use openraft::rt::WatchReceiver;
+use openraft::{Instant as _, ServerState};
 use tokio::time::Instant;
 
 use super::Store;
@@ -15,6 +16,10 @@ use crate::slowness::SyncTimes;
 use crate::status::{Contact, Role, Status};
 use crate::types::Metrics;
 use crate::{leadership, members};
+
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
 
 impl<A: Application> Store<A> {
     /// The leader and its address, if this node has a quorum.
@@ -36,7 +41,7 @@ impl<A: Application> Store<A> {
 
     /// This node's view of itself and of the cluster.
     pub fn status(&self) -> Status {
-        let metrics = self.inner.raft.metrics().borrow().clone();
+        let metrics = self.inner.raft.metrics().borrow_watched().clone();
         self.status_from(&metrics)
     }
 
@@ -59,7 +64,7 @@ impl<A: Application> Store<A> {
         let (voters, learners) =
             membership.nodes().map(|(&id, member)| (id, member.clone())).partition(|(id, _)| is_voter(*id));
         let contact = |id: u64| {
-            let heard = contacts.silent_for(id).map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+            let heard = contacts.silent_for(id).map(milliseconds);
             let confirmed = metrics.replication.as_ref().and_then(|all| all.get(&id)).copied();
             let next = |index: Option<u64>| index.map_or(0, |index| index + 1);
             let behind = confirmed
@@ -80,7 +85,7 @@ impl<A: Application> Store<A> {
             learners,
             level: self.inner.remote.peers.levels.active(),
             held_back_by: if role == Role::Leader { self.inner.remote.peers.levels.held_back_by() } else { Vec::new() },
-            quorum_ack_ms: metrics.millis_since_quorum_ack,
+            quorum_ack_ms: metrics.last_quorum_acked.map(|at| milliseconds(at.elapsed())),
             failure: failure.map(|e| e.to_string()),
         }
     }
@@ -159,7 +164,7 @@ impl<A: Application> Store<A> {
         if let Some(failure) = self.inner.failure.borrow().clone() {
             return Some(failure);
         }
-        match &self.inner.raft.metrics().borrow().running_state {
+        match &self.inner.raft.metrics().borrow_watched().running_state {
             Err(Fatal::Stopped) | Ok(()) => None,
             Err(fatal) => Some(StoreError::Raft(fatal.to_string())),
         }

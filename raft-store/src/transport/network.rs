@@ -6,26 +6,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::error::{Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, Stream, StreamExt};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::{AnyError, OptionalSend, RaftNetwork, RaftNetworkFactory, Snapshot};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
+use super::append_stream::AppendStream;
 use super::peers::{Client, Peers};
 use super::pieces::Pace;
 use super::proto::{Confirmation, Message, Piece, SnapshotPart, Upload};
 use super::tls::failure;
-use super::write_series::WriteSeries;
+use super::{AppendReply, Candidacy, LONGEST_CALL, LONGEST_VOTE};
 use crate::format::Meta;
-use crate::runtime::{LONGEST_CALL, LONGEST_VOTE};
 use crate::status::Member;
-use crate::types::{Entry, LogId, NodeId, TypeConfig, Vote};
+use crate::types::{Entry, NodeId, Snapshot, SnapshotBytes, TypeConfig, Vote};
 use crate::unsynced_appends::UnsyncedAppends;
 
 /// Pause before the next call to an unreachable peer.
@@ -38,20 +40,15 @@ const SNAPSHOT_PART_BYTES: usize = 256 << 10;
 /// Maximum number of such parts prepared ahead of the connection.
 const PARTS_AHEAD: usize = 4;
 
-type RpcError = RPCError<NodeId, Member, RaftError<NodeId>>;
-
-/// Time after which a pending heartbeat yields to entries that the member lacked before.
-const YIELD_HEARTBEAT_AFTER: Duration = Duration::from_millis(10);
-/// Number of times that a message without entries yields to other tasks before it is sent: the last entry's proposer
-/// gets its answer, and may propose the next entry.
-const YIELDS_BEFORE_EMPTY_APPEND: usize = 8;
+type RpcError = RPCError<TypeConfig>;
+pub(super) type Append = AppendEntriesRequest<TypeConfig>;
+/// The outcome of an append: the last entry that the member has stored, its refusal, or a failed call.
+pub(super) type Answer = Result<AppendResult<TypeConfig>, RpcError>;
 
 /// Creates a [`Connection`] for each member that openraft calls.
 pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
-    /// Watches the last entry in this node's log.
-    pub(crate) appended: watch::Receiver<Option<LogId>>,
-    /// The commands that are ahead of this node's disk. Their commit is not sent before they are durable.
+    /// The entries that are ahead of this node's disk. Their commit is not sent before they are durable.
     pub(crate) ahead: Arc<UnsyncedAppends>,
     /// They outlast the connections, which openraft replaces at each change of the membership.
     pub(crate) paces: Paces,
@@ -68,13 +65,10 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         self.peers.note(target, node.incarnation);
         Connection {
             peers: self.peers.clone(),
-            appended: self.appended.clone(),
             ahead: self.ahead.clone(),
             pace: self.paces.0.entry(target).or_default().clone(),
             target,
             addr: node.addr.clone(),
-            is_stream: false,
-            series: WriteSeries::default(),
         }
     }
 }
@@ -83,15 +77,10 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 #[derive(Clone)]
 pub(crate) struct Connection {
     peers: Arc<Peers>,
-    appended: watch::Receiver<Option<LogId>>,
     ahead: Arc<UnsyncedAppends>,
     pace: Arc<Mutex<Pace>>,
     target: NodeId,
     addr: String,
-    /// Whether the connection has carried an append before. For reads, openraft confirms the leadership over
-    /// connections that carry a single append.
-    is_stream: bool,
-    series: WriteSeries,
 }
 
 /// What was sent ahead of a message.
@@ -105,34 +94,34 @@ enum Uploaded {
 
 /// The reason why a call failed: an unreachable peer (pause before the next try), or another one.
 enum Failure {
-    Unreachable(AnyError),
-    Other(AnyError),
+    Unreachable(String),
+    Other(String),
 }
 
 impl From<Failure> for RpcError {
     fn from(f: Failure) -> Self {
         match f {
-            Failure::Unreachable(e) => RPCError::Unreachable(Unreachable::from(e)),
-            Failure::Other(e) => RPCError::Network(NetworkError::from(e)),
+            Failure::Unreachable(e) => RPCError::Unreachable(Unreachable::from_string(e)),
+            Failure::Other(e) => RPCError::Network(NetworkError::from_string(e)),
         }
     }
 }
 
-impl From<Failure> for StreamingError<TypeConfig, Fatal<NodeId>> {
+impl From<Failure> for StreamingError<TypeConfig> {
     fn from(f: Failure) -> Self {
         match f {
-            Failure::Unreachable(e) => StreamingError::Unreachable(Unreachable::from(e)),
-            Failure::Other(e) => StreamingError::Network(NetworkError::from(e)),
+            Failure::Unreachable(e) => StreamingError::Unreachable(Unreachable::from_string(e)),
+            Failure::Other(e) => StreamingError::Network(NetworkError::from_string(e)),
         }
     }
 }
 
 fn other(what: impl ToString) -> Failure {
-    Failure::Other(AnyError::error(what))
+    Failure::Other(what.to_string())
 }
 
 fn from_status(status: &Status) -> Failure {
-    let error = AnyError::error(failure(status));
+    let error = failure(status);
     match status.code() {
         // A refused incarnation will be refused again, so pause before the next try.
         Code::Unavailable | Code::FailedPrecondition | Code::Unimplemented => Failure::Unreachable(error),
@@ -142,7 +131,7 @@ fn from_status(status: &Status) -> Failure {
 
 impl Connection {
     fn client(&self) -> Result<Client, Failure> {
-        self.peers.client(&self.addr).map_err(|e| Failure::Unreachable(AnyError::new(&e)))
+        self.peers.client(&self.addr).map_err(|e| Failure::Unreachable(e.to_string()))
     }
 
     fn message(&self, body: &impl Serialize) -> Result<Message, Failure> {
@@ -155,9 +144,9 @@ impl Connection {
     fn open<T: DeserializeOwned>(&self, reply: &Message) -> Result<T, Failure> {
         self.peers
             .check_reply(reply.envelope.as_ref(), self.target)
-            .map_err(|e| Failure::Unreachable(AnyError::error(e)))?;
+            .map_err(|e| Failure::Unreachable(e.to_string()))?;
         // The answer itself may have told this node that it was rolled back.
-        self.peers.rollback.memory().may_lead().map_err(|e| Failure::Unreachable(AnyError::new(&e)))?;
+        self.peers.rollback.memory().may_lead().map_err(|e| Failure::Unreachable(e.to_string()))?;
         postcard::from_bytes(&reply.body).map_err(other)
     }
 
@@ -184,16 +173,12 @@ impl Connection {
     }
 
     /// Sends as many of the entries as the link carries in a few seconds.
-    async fn append(
-        &self,
-        mut rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<NodeId>, Failure> {
+    pub(super) async fn append(&self, mut rpc: Append) -> Answer {
         self.ahead.wait_durable(rpc.leader_commit).await.map_err(other)?;
 
         let fitting = fitting_entries(&rpc.entries, self.pace.lock().append_bytes());
-        let is_partial = fitting < rpc.entries.len();
         rpc.entries.truncate(fitting);
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        let last = rpc.last_log_id();
 
         let mut message = self.message(&rpc)?;
         if !self.peers.rollback.has_match(self.target, rpc.vote) {
@@ -207,17 +192,22 @@ impl Connection {
         match self.upload_if_large(rpc.vote, &message.body).await? {
             Uploaded::Nothing => {}
             Uploaded::All(upload) => message = Message { body: Bytes::new(), upload: Some(upload), ..message },
-            Uploaded::HigherVote(vote) => return Ok(AppendEntriesResponse::HigherVote(vote)),
+            Uploaded::HigherVote(vote) => return Ok(Err(AppendError::HigherVote(vote))),
         }
 
-        let response = self.open(&self.call_append(message).await?)?;
-        if !matches!(response, AppendEntriesResponse::Success) {
-            return Ok(response);
+        let stored = match self.open(&self.call_append(message).await?)? {
+            AppendReply::Success => last,
+            AppendReply::PartialSuccess(stored) => stored,
+            AppendReply::HigherVote(vote) => return Ok(Err(AppendError::HigherVote(vote))),
+            AppendReply::Conflict => {
+                let log_id = rpc.prev_log_id.ok_or_else(|| other("it reports a conflict before the first entry"))?;
+                return Ok(Err(AppendError::Conflict { log_id, hint: None }));
+            }
+        };
+        if let Some(stored) = stored {
+            self.peers.rollback.note_match(self.target, rpc.vote, stored);
         }
-        if let Some(last) = last {
-            self.peers.rollback.note_match(self.target, rpc.vote, last);
-        }
-        Ok(if is_partial { AppendEntriesResponse::PartialSuccess(last) } else { response })
+        Ok(Ok(stored))
     }
 
     async fn call_append(&self, message: Message) -> Result<Message, Failure> {
@@ -266,10 +256,9 @@ impl Connection {
 
     /// Gets the vote of a member that has dropped a piece, so that openraft ends this node's term.
     async fn higher_vote(&self, vote: Vote) -> Result<Vote, Failure> {
-        let heartbeat =
-            AppendEntriesRequest::<TypeConfig> { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        let heartbeat = Append { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         match self.open(&self.call_append(self.message(&heartbeat)?).await?)? {
-            AppendEntriesResponse::HigherVote(higher) => Ok(higher),
+            AppendReply::HigherVote(higher) => Ok(higher),
             _ => Err(other("it has dropped a piece")),
         }
     }
@@ -324,7 +313,7 @@ impl Connection {
         meta: &Meta,
         data: Bytes,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<NodeId>, Failure> {
+    ) -> Result<SnapshotResponse<TypeConfig>, Failure> {
         let header = postcard::to_stdvec(&(vote, meta)).map_err(other)?.into();
         let uploaded = self.upload_if_large(vote, &data).await?;
         let first = SnapshotPart { envelope: self.peers.envelope(self.target), header, ..SnapshotPart::default() };
@@ -380,47 +369,32 @@ fn fitting_entries(entries: &[Entry], max_bytes: usize) -> usize {
     entries.len()
 }
 
-impl RaftNetwork<TypeConfig> for Connection {
-    /// openraft has one append in flight to a member, and sends each commit index in an empty append. The next entries
-    /// would wait for its answer, so the empty append is abandoned when there are entries. It arrives all the same,
-    /// unless it was not sent yet: then the entries' append contains the commit index.
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
-        let gives_way = std::mem::replace(&mut self.is_stream, true) && rpc.entries.is_empty();
-        if !gives_way {
-            self.series.on_entries();
-            return Ok(self.append(rpc).await?);
-        }
-        let before = rpc.prev_log_id;
-        let has_all = *self.appended.borrow_and_update() == before;
-        if has_all && self.series.continues(self.appended.wait_for(|last| *last > before)).await {
-            return Err(other("entries follow").into());
-        }
-        for _ in 0..if has_all { YIELDS_BEFORE_EMPTY_APPEND } else { 0 } {
-            tokio::task::yield_now().await;
-            if self.appended.has_changed().unwrap_or(false) {
-                return Err(other("entries follow").into());
-            }
-        }
-        let connection = self.clone();
-        let call = tokio::spawn(async move { connection.append(rpc).await });
-        let entries_wait = async {
-            if !has_all {
-                tokio::time::sleep(YIELD_HEARTBEAT_AFTER).await;
-            }
-            self.appended.wait_for(|last| *last > before).await.is_ok()
-        };
-        tokio::select! {
-            reply = call => Ok(reply.map_err(other)??),
-            _ = entries_wait => Err(other("entries wait").into()),
-        }
+impl RaftNetworkV2<TypeConfig> for Connection {
+    type SnapshotData = SnapshotBytes;
+
+    async fn append_entries(&mut self, rpc: Append, _option: RPCOption) -> Answer {
+        self.append(rpc).await
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<NodeId>, _option: RPCOption) -> Result<VoteResponse<NodeId>, RpcError> {
-        let request = self.request(self.message(&rpc)?, LONGEST_VOTE);
+    fn stream_append<'s, S>(
+        &'s mut self,
+        appends: S,
+        _option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Answer>, RpcError>>
+    where
+        S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
+    {
+        let answers = AppendStream::new(self.clone(), appends.boxed()).into_answers();
+        std::future::ready(Ok(answers)).boxed()
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let candidacy = Candidacy { vote: rpc.vote, last_log_id: rpc.last_log_id };
+        let request = self.request(self.message(&candidacy)?, LONGEST_VOTE);
         let reply = self.record_reachability(self.client()?.vote(request).await)?;
         Ok(self.open(&reply)?)
     }
@@ -428,12 +402,13 @@ impl RaftNetwork<TypeConfig> for Connection {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<TypeConfig>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<NodeId>, StreamingError<TypeConfig, Fatal<NodeId>>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let send = async {
-            let data = snapshot.snapshot.bytes().await?.ok_or_else(|| other("a newer snapshot has arrived"))?;
+            let data =
+                snapshot.snapshot.bytes().await.map_err(other)?.ok_or_else(|| other("a newer snapshot has arrived"))?;
             Ok(self.send_snapshot(vote, &snapshot.meta, data.into(), option).await?)
         };
         tokio::select! {
@@ -442,7 +417,7 @@ impl RaftNetwork<TypeConfig> for Connection {
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE)))
     }
 }

@@ -45,7 +45,7 @@ impl From<LogId> for ProtoLogId {
 
 impl From<ProtoLogId> for LogId {
     fn from(id: ProtoLogId) -> Self {
-        LogId::new(openraft::CommittedLeaderId::new(id.term, id.node), id.index)
+        crate::types::log_id(id.term, id.node, id.index)
     }
 }
 

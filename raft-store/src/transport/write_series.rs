@@ -1,4 +1,4 @@
-//! Saves the appends that only carry a commit index, while entries come in quick succession. Used by `network`.
+//! Saves the appends that only carry a commit index, while entries come in quick succession. Used by `append_stream`.
 //!
 //! ```text
 //!   lone writes   entry 7 ─▶ commit 7 ─▶ entry 8 ─▶ commit 8            two calls to each member for each write

@@ -6,8 +6,8 @@
 //!
 //! There are two exceptions. Tokio's own random choices (`select!`, the order in which a `watch` wakes tasks) start
 //! from a count of runtimes, so the runtimes of simulations get their seed explicitly (`--cfg tokio_unstable`,
-//! .cargo/config.toml). Old versions of the crate getrandom, which ring and openraft use, call the kernel directly: but
-//! a simulated store leaves no random choice to openraft, and controllers do not use ring's.
+//! .cargo/config.toml). An old version of the crate getrandom, which ring uses, calls the kernel directly: but
+//! controllers do not use ring's random numbers.
 
 use dmux_wire::splitmix::next;
 use std::cell::Cell;

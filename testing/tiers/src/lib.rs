@@ -4,6 +4,10 @@
 //! `DMUX_TEST_LONG`, and runs the same test at its full size. A test that has no small form is marked
 //! `#[ignore = "long"]`. CONTRIBUTING.md describes the tiers.
 
+mod libraries;
+
+pub use libraries::folder_of_shared_library;
+
 /// The environment variable that selects the full sizes, if it is 1.
 const LONG: &str = "DMUX_TEST_LONG";
 

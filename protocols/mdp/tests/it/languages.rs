@@ -18,8 +18,7 @@ fn program(lab: &Lab, language: &str, name: &str) -> PathBuf {
 #[ignore = "needs root"]
 fn a_c_program_speaks_the_protocol_of_a_python_daemon_as_root() {
     let lab = Lab::new(FAST, |_| {});
-    // Cargo puts the library beside this test.
-    let (libraries, greet) = (std::env::current_exe().unwrap().with_file_name(""), lab.dir.path().join("greet"));
+    let (libraries, greet) = (dmux_tiers::folder_of_shared_library("dmux-metanet"), lab.dir.path().join("greet"));
     let mut compile = Command::new("cc");
     compile.args([
         "-Wall",
