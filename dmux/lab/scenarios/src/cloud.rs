@@ -186,7 +186,11 @@ async fn refusals(cloud: &mut Cloud, report: &mut Report) -> anyhow::Result<()> 
         lines.extend(run(&mut cloud.dmux("berlin", line))?.lines().map(str::to_owned));
     }
     let began = Instant::now();
-    let is_cut_off = async || Ok(Some(began.elapsed()).filter(|_| get(cloud, SERVER.into(), "/").is_err()));
+    let is_cut_off = async || {
+        // The time before the request, which fails only at its timeout.
+        let asked_after = began.elapsed();
+        Ok(get(cloud, SERVER.into(), "/").is_err().then_some(asked_after))
+    };
     let took = until_async(PATIENCE, "the laptop is cut off", is_cut_off).await?;
     lines.push(format!("after {}, the laptop gets nothing", human(took)));
     report.step("revoked", get(cloud, SERVER.into(), "/").is_err(), lines, json!({ "ms": ms(took) }));

@@ -48,7 +48,9 @@ fn copy(from: &OwnedFd, to: &OwnedFd, buffers: &mut [u8]) -> usize {
     let mut iovecs: [libc::iovec; BATCH] = unsafe { mem::zeroed() };
     // SAFETY: as above.
     let mut messages: [libc::mmsghdr; BATCH] = unsafe { mem::zeroed() };
-    for ((message, iovec), buffer) in messages.iter_mut().zip(&mut iovecs).zip(buffers.chunks_exact_mut(BUFFER_BYTES)) {
+    for ((message, iovec), buffer) in
+        messages.iter_mut().zip(&mut iovecs).zip(buffers.as_chunks_mut::<BUFFER_BYTES>().0)
+    {
         *iovec = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
         message.msg_hdr.msg_iov = iovec;
         message.msg_hdr.msg_iovlen = 1;
