@@ -122,7 +122,7 @@ impl std::fmt::Debug for TlsConfig {
 /// Heartbeat and election timing of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Interval of the leader's heartbeats. The same on every node.
+    /// The leader's heartbeats are one and a half times this far apart. The same on every node.
     pub heartbeat: Duration,
     /// This node's election slot, `0..8`. Must differ between voters. `None`: the node's position among the voters, by
     /// id.

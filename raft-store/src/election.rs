@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::config::ElectionTimeouts;
 use crate::types::{LogId, StoredMembership};
 
-/// Whether openraft holds a pre-vote of its own before an election. Members of earlier releases lack that call.
+/// Whether openraft holds a pre-vote of its own before an election. `election_task` has held this store's.
 pub(crate) const WITH_PRE_VOTE: bool = false;
 /// Minimum time for an election, as a multiple of the time that the pre-vote took. An election takes two round trips,
 /// one for the pre-vote and one for the vote, and needs some reserve.

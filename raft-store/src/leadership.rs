@@ -1,6 +1,7 @@
 //! Whether the leader is of use: a majority answers its calls, and a majority can call it.
 //!
-//! With its endless lease, openraft keeps a leader until it meets a higher term. So this task adds these checks:
+//! With its endless lease, openraft keeps a leader until it meets a higher term or is removed. So this task adds these
+//! checks:
 //!
 //! | fault | found by | effect |
 //! | --- | --- | --- |
@@ -11,8 +12,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::ServerState;
 use openraft::rt::WatchReceiver;
+use openraft::{Instant as _, ServerState};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,7 +21,7 @@ use crate::config::ElectionTimeouts;
 use crate::election::{WITH_PRE_VOTE, is_majority};
 use crate::members::{self, Members};
 use crate::transport::{Peers, Remote};
-use crate::types::{Raft, StoredMembership};
+use crate::types::{Metrics, Raft, StoredMembership};
 
 /// Minimum silence of the majority before the leader reports it: two round trips between the farthest members.
 const MIN_MAJORITY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,6 +51,14 @@ pub(crate) fn has_quorum(raft: &Raft, peers: &Peers, timeouts: ElectionTimeouts)
             metrics.current_leader.is_some_and(|id| contacts.has_useful_leader(id, within))
         }
     }
+}
+
+/// On a leader: the time since a majority last confirmed it. The only voter needs nobody for that.
+pub(crate) fn since_confirmation(metrics: &Metrics) -> Option<Duration> {
+    if metrics.state == ServerState::Leader && is_majority(&metrics.membership_config, &BTreeSet::from([metrics.id])) {
+        return Some(Duration::ZERO);
+    }
+    metrics.last_quorum_acked.map(|at| at.elapsed())
 }
 
 /// The leader's checks. Runs until it is dropped.

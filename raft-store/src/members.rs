@@ -120,7 +120,7 @@ impl Members {
         Ok(self.confirm_leadership(within).await?.read_log_id().index())
     }
 
-    /// Has a majority confirm that this node still leads. Returns the entry that follows all confirmed commands.
+    /// Has a majority confirm that this node still leads. The result names an entry that no confirmed command follows.
     async fn confirm_leadership(&self, within: Duration) -> Result<Linearizer<TypeConfig>, String> {
         if let Some(why) = self.peers.contacts().reason_to_refuse_commands() {
             return Err(why.to_owned());
@@ -144,12 +144,12 @@ impl Members {
         // Without a handle of openraft, which would keep it running.
         let (mut server, peers) = (self.raft.server_metrics(), self.peers.clone());
         async move {
+            let mut membership = server.borrow_watched().membership_config.clone();
             loop {
-                let membership = server.borrow_and_update().membership_config.clone();
                 peers.update_members(&membership);
-                if server.changed().await.is_err() {
-                    return;
-                }
+                // A follower's metrics also change with each message of the leader.
+                let Ok(seen) = server.wait_until(|seen| seen.membership_config != membership).await else { return };
+                membership = seen.membership_config;
             }
         }
     }
@@ -353,10 +353,25 @@ impl Members {
         if !answers_at_new && !is_alone {
             return Err(ChangeError::Retry(format!("the leader cannot call node {id} at {addr}: is the port open?")));
         }
+
+        // openraft changes no membership before the leader's first entry is committed, which may need this member.
+        let _detour = self.peers.detour(id, addr);
+        self.wait_for_first_commit(deadline).await?;
+
         tracing::info!(id, before = %recorded.addr, addr, "a member has changed its address");
         let node = Member { addr: addr.to_owned(), ..recorded.clone() };
         let nodes = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
         self.finish(deadline, self.raft.change_membership(nodes, true)).await
+    }
+
+    /// Waits until an entry of the current term is committed.
+    async fn wait_for_first_commit(&self, deadline: Instant) -> Result<(), ChangeError> {
+        let mut metrics = self.raft.metrics();
+        let committed = metrics.wait_until(|m| m.local_committed.is_some_and(|id| id.leader_id == m.vote.leader_id));
+        match timeout_at(deadline, committed).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(ChangeError::Retry("no majority answers the leader".to_owned())),
+        }
     }
 
     async fn do_set_voter(&self, id: u64, votes: bool, deadline: Instant) -> Result<(), ChangeError> {

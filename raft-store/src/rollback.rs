@@ -146,6 +146,15 @@ impl RollbackGuard {
         compared
     }
 
+    /// Checks that openraft may see a snapshot that ends with `last`. It would panic at one of another history.
+    pub(crate) fn admit_snapshot(&self, last: Option<LogId>, committed: Option<LogId>) -> Result<(), Refusal> {
+        let Some(last) = last.filter(|last| is_of_other_history(*last, committed)) else { return Ok(()) };
+        if self.memory() != Memory::Intact {
+            self.set_memory(Memory::Diverged);
+        }
+        Err(Refusal::Contradiction { index: last.index })
+    }
+
     fn compare_logs(
         &self,
         append: &AppendEntriesRequest<TypeConfig>,
@@ -278,6 +287,28 @@ impl RollbackGuard {
             format::encode(key, value).and_then(|record| self.engine.write(vec![Op::Put(key.to_vec(), record)]));
         if let Err(error) = written {
             tracing::debug!(%error, "a record about rollbacks was not written");
+        }
+    }
+}
+
+/// Whether an entry is that of a later leader than the `committed` one, and yet does not come after it.
+fn is_of_other_history(entry: LogId, committed: Option<LogId>) -> bool {
+    committed.is_some_and(|committed| entry > committed && entry.index <= committed.index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::log_id;
+
+    #[test]
+    fn a_later_leaders_entry_must_follow_the_committed_one() {
+        let committed = Some(log_id(2, 1, 50));
+        for other in [log_id(3, 1, 30), log_id(3, 1, 50), log_id(2, 2, 50)] {
+            assert!(is_of_other_history(other, committed), "{other}");
+        }
+        for same in [log_id(1, 1, 30), log_id(2, 1, 50), log_id(3, 1, 51)] {
+            assert!(!is_of_other_history(same, committed), "{same}");
         }
     }
 }

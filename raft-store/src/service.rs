@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use openraft::ServerState;
 use openraft::raft::VoteRequest;
 use openraft::rt::WatchReceiver;
-use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -36,6 +36,7 @@ use crate::transport::{
     AppendReply, Candidacy, Inbox, MAX_UPLOAD_BYTES, Outcome, PeerConnection, Peers, Remote, UploadError,
 };
 use crate::types::{Raft, Snapshot, SnapshotBytes, StoredMembership, Vote};
+use crate::unsynced_appends::UnsyncedAppends;
 
 /// Maximum deadline that a caller can set for the leader.
 const MAX_WITHIN: Duration = Duration::from_secs(60);
@@ -43,6 +44,7 @@ const MAX_WITHIN: Duration = Duration::from_secs(60);
 pub(crate) struct Service {
     pub(crate) raft: Raft,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) ahead: Arc<UnsyncedAppends>,
     pub(crate) batcher: Batcher,
     pub(crate) members: Members,
     /// Checks that bytes decode as a command of the application, in a level up to the given one. Runs before a command
@@ -115,8 +117,8 @@ impl Service {
     fn is_led(&self) -> bool {
         let lease = self.timeouts.lease + self.peers.slowness().election_slack(Instant::now());
         if self.raft.server_metrics().borrow_watched().state == ServerState::Leader {
-            let acknowledged = self.raft.data_metrics().borrow_watched().last_quorum_acked;
-            return acknowledged.is_none_or(|at| at.elapsed() < lease);
+            let since = leadership::since_confirmation(&self.raft.metrics().borrow_watched());
+            return since.is_none_or(|since| since < lease);
         }
         self.peers.contacts().is_led(lease)
     }
@@ -179,6 +181,9 @@ impl RaftService for Service {
         }
 
         let reply = AppendReply::from(self.raft.append_entries(rpc).await.map_err(raft_failed)?);
+        // openraft answers a heartbeat at once, and the leader would count a member with a hanging disk for its majority.
+        self.ahead.wait_for_running_sync().await.map_err(raft_failed)?;
+
         let mut answer = self.answer(from, &reply)?;
         if !matches!(reply, AppendReply::HigherVote(_)) {
             answer.get_mut().cannot_call_back = self.peers.contacts().led(from, request.get_ref().lacks_majority);
@@ -229,8 +234,9 @@ impl RaftService for Service {
         memory.admit_candidate(last_log_id)?;
         memory.admit_leader(vote)?;
 
-        // openraft's lease never ends, and only a hand-over by this node's leader passes it. So each election counts as
-        // one: the candidate's pre-vote has shown that a majority has no leader, or the leader has asked for it.
+        // openraft's endless lease refuses every candidate, unless the request claims a hand-over and names this node's
+        // vote. So each request makes that claim, and only the candidate's pre-vote protects a live leader. If this node's
+        // vote changes between the two calls, it has a new leader, and the candidate is refused.
         let followed = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(raft_failed)?;
         let rpc = VoteRequest { vote, last_log_id, leadership_transfer_from: Some(followed) };
         let reply = self.raft.vote(rpc).await.map_err(raft_failed)?;
@@ -267,6 +273,11 @@ impl RaftService for Service {
         self.peers.rollback.memory().admit_leader(vote)?;
 
         let is_current = vote >= self.raft.server_metrics().borrow_watched().vote;
+        if is_current {
+            let committed = self.raft.with_raft_state(|state| state.local_committed().copied()).await;
+            self.peers.rollback.admit_snapshot(meta.last_log_id, committed.map_err(raft_failed)?)?;
+        }
+
         let _sending = is_current.then(|| self.peers.contacts().snapshot_started());
         let data = match first.upload {
             Some(upload) => self.inbox.lock().take(upload)?,

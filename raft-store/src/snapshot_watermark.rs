@@ -1,7 +1,7 @@
 //! The last log entry in the durable snapshot. Purging the log waits for it.
 //!
-//! openraft stores a snapshot from the leader in one task and purges the log in another, which does not wait for the
-//! first. If the log were purged before the snapshot is durable, a crash in between would lose both.
+//! openraft stores a snapshot from the leader in one task and purges the log in another. If the log were purged before
+//! the snapshot is durable, a crash in between would lose both. openraft keeps that order too, but does not promise it.
 
 use tokio::sync::watch;
 

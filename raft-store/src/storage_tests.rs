@@ -307,7 +307,7 @@ fn a_cut_of_power_while_a_leaders_snapshot_is_stored_leaves_the_log_or_the_snaps
             disk.cut_after(cut);
             let meta = SnapshotMeta { last_log_id: Some(covered), ..SnapshotMeta::default() };
             let snapshot = snapshot_of(7).await;
-            // Concurrently, as in openraft: neither waits for the other.
+            // Concurrently, so that only the store keeps the order.
             let (purged, stored) = tokio::join!(store.purge(covered), machine.install_snapshot(&meta, snapshot));
             for left in disk.after_crash() {
                 let engine: Arc<dyn Engine> = Arc::new(left);

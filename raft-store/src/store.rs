@@ -176,10 +176,10 @@ impl<A: Application> Store<A> {
     /// Pauses between two attempts. A new leader ends the pause.
     async fn pause(&self, deadline: Instant) {
         let mut server = self.inner.raft.server_metrics();
-        drop(server.borrow_and_update());
+        let vote = server.borrow_watched().vote;
         let pause = if self.has_quorum() { RETRY_PAUSE } else { NO_QUORUM_PAUSE };
         let new_leader = async {
-            if server.changed().await.is_err() {
+            if server.wait_until(|seen| seen.vote != vote).await.is_err() {
                 std::future::pending::<()>().await;
             }
         };

@@ -1,12 +1,12 @@
 //! Log entries that are written, but not durable on this node's disk yet.
 //!
-//! openraft sends a leader's entries to the followers while the leader's disk syncs them, and the followers alone may
-//! then commit an entry. Until this disk has it too, the entry is not applied here, and no message with its commit
-//! index leaves. That has two uses:
+//! openraft goes on while the disk syncs, so an entry may be committed by the other members before this disk has it.
+//! Until then the entry is not applied here, and no message with its commit index leaves. That has these uses:
 //!
-//! - A leader with a hanging disk sends nothing, so the followers elect another one.
+//! - A leader with a hanging disk falls silent at its next commit, so the followers elect another one.
 //! - A node has every entry that it calls committed, also after a loss of power. `rollback` relies on that.
 //!
+//! A follower's answers wait for the sync too, so that one with a hanging disk does not count for the leader's majority.
 //! At most one append is ahead of the disk.
 
 use tokio::sync::watch;
@@ -41,6 +41,15 @@ impl UnsyncedAppends {
     /// The disk failed.
     pub(crate) async fn wait_all_durable(&self) -> Result<(), EngineError> {
         self.wait(Option::is_none).await
+    }
+
+    /// Waits until the entries that are written now are durable. Later ones need not be.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub(crate) async fn wait_for_running_sync(&self) -> Result<(), EngineError> {
+        let running = self.0.borrow().clone()?;
+        self.wait(|first| running.is_none() || *first != running).await
     }
 
     /// Waits until every entry up to `committed` is durable.

@@ -1,6 +1,6 @@
 //! The hand-over of the leadership (section 3.10 of Ongaro's dissertation).
 //!
-//! openraft's own hand-over needs a call that members of release 0.1.2 and earlier lack.
+//! openraft's own hand-over is not used, because members of release 0.1.2 and earlier could not take part in it.
 
 use std::time::Duration;
 

@@ -74,7 +74,7 @@ impl Members {
     ) -> Result<(), ChangeError> {
         self.check_quorum_of(&voters, deadline).await?;
 
-        // A task of its own, because the change has two steps, and the deadline must not end it after the first.
+        // A task of its own, because the change may have two steps, and the deadline must not end it after the first.
         let raft = self.raft.clone();
         let change = tokio::spawn(async move { raft.change_membership(voters, former == FormerVoter::Learns).await });
         let changed = async { change.await.unwrap_or(Err(openraft::errors::Fatal::Stopped.into())) };

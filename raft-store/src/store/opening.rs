@@ -43,6 +43,7 @@ const MAX_PAYLOAD_ENTRIES: u64 = 4096;
 const SNAPSHOT_TIMEOUT_MS: u64 = 120_000;
 /// openraft's leader lease in ms, so long that it never ends. A leader refuses commands once its lease has ended, which
 /// would happen on a slow line or disk. `leadership` decides that instead, and `service` lets votes pass the lease.
+/// The lease begins with the first answers of a majority, so a new leader refuses commands for one round trip.
 const ENDLESS_LEASE_MS: u64 = 365 * 24 * 3600 * 1000;
 /// Minimum number of entries purged together, so that purges are rare.
 const PURGE_BATCH: u64 = 64;
@@ -192,7 +193,9 @@ impl<A: Application> Store<A> {
         }
 
         let raft_config = raft_config(patience.tick, config.snapshots)?;
-        let network = Network { peers: peers.clone(), ahead: machine.ahead(), paces: Default::default() };
+        let ahead = machine.ahead();
+        let network =
+            Network { peers: peers.clone(), ahead: ahead.clone(), failure: failure.clone(), paces: Default::default() };
         let raft = start_raft(config.node_id, raft_config, network, log, machine).await?;
 
         let remote = Remote { peers: peers.clone() };
@@ -203,6 +206,7 @@ impl<A: Application> Store<A> {
         let service = Service {
             raft: raft.clone(),
             peers: peers.clone(),
+            ahead,
             batcher: batcher.clone(),
             members: members.clone(),
             is_command: |bytes, newest| levels::decode::<A, A::Command>(bytes, newest).map(drop),
@@ -407,6 +411,8 @@ fn raft_config(tick: Duration, snapshots: SnapshotPolicy) -> Result<Config, Stor
         enable_elect: false,
         // A leader accepts that a follower's log goes back. `rollback` makes that safe.
         allow_log_reversion: Some(true),
+        // Otherwise an entry may be sent only after the next append, which waits for the entry's sync.
+        broadcast_submitted_on_append: Some(true),
         install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
         max_payload_entries: MAX_PAYLOAD_ENTRIES,
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(snapshots.every),

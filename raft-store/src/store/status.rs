@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use openraft::ServerState;
 use openraft::errors::Fatal;
 use openraft::rt::WatchReceiver;
-use openraft::{Instant as _, ServerState};
 use tokio::time::Instant;
 
 use super::Store;
@@ -85,7 +85,7 @@ impl<A: Application> Store<A> {
             learners,
             level: self.inner.remote.peers.levels.active(),
             held_back_by: if role == Role::Leader { self.inner.remote.peers.levels.held_back_by() } else { Vec::new() },
-            quorum_ack_ms: metrics.last_quorum_acked.map(|at| milliseconds(at.elapsed())),
+            quorum_ack_ms: leadership::since_confirmation(metrics).map(milliseconds),
             failure: failure.map(|e| e.to_string()),
         }
     }

@@ -1,7 +1,7 @@
 //! Sends openraft's appends to one member, one at a time.
 //!
-//! openraft sends each commit index in an empty append. The next entries would wait for its answer, so the empty append
-//! gives way to them. It arrives all the same, unless it was not sent yet: then the entries' append has the commit index.
+//! openraft sends each commit index in an empty append. The next entries would wait for its answer, so an empty append
+//! gives way to the next append, which has the commit index too. If it is already sent, nothing waits for its answer.
 
 use std::pin::Pin;
 

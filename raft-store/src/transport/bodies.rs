@@ -18,7 +18,8 @@ pub(crate) struct Candidacy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AppendReply {
     Success,
-    /// It has stored the entries up to this one. No release sends it, but it has its number in the format.
+    /// It has stored the entries up to this one. No member answers so, but the variant keeps the later ones at their
+    /// numbers.
     PartialSuccess(Option<LogId>),
     /// Its log lacks the entry before the new ones.
     Conflict,

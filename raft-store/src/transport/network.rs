@@ -16,6 +16,7 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
@@ -25,6 +26,7 @@ use super::pieces::Pace;
 use super::proto::{Confirmation, Message, Piece, SnapshotPart, Upload};
 use super::tls::failure;
 use super::{AppendReply, Candidacy, LONGEST_CALL, LONGEST_VOTE};
+use crate::error::StoreError;
 use crate::format::Meta;
 use crate::status::Member;
 use crate::types::{Entry, NodeId, Snapshot, SnapshotBytes, TypeConfig, Vote};
@@ -50,7 +52,9 @@ pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
     /// The entries that are ahead of this node's disk. Their commit is not sent before they are durable.
     pub(crate) ahead: Arc<UnsyncedAppends>,
-    /// They outlast the connections, which openraft replaces at each change of the membership.
+    /// Stops this node.
+    pub(crate) failure: watch::Sender<Option<StoreError>>,
+    /// They outlast the connections, which openraft replaces for each leadership and each change of a member's address.
     pub(crate) paces: Paces,
 }
 
@@ -66,6 +70,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         Connection {
             peers: self.peers.clone(),
             ahead: self.ahead.clone(),
+            failure: self.failure.clone(),
             pace: self.paces.0.entry(target).or_default().clone(),
             target,
             addr: node.addr.clone(),
@@ -78,6 +83,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct Connection {
     peers: Arc<Peers>,
     ahead: Arc<UnsyncedAppends>,
+    failure: watch::Sender<Option<StoreError>>,
     pace: Arc<Mutex<Pace>>,
     target: NodeId,
     addr: String,
@@ -131,7 +137,7 @@ fn from_status(status: &Status) -> Failure {
 
 impl Connection {
     fn client(&self) -> Result<Client, Failure> {
-        self.peers.client(&self.addr).map_err(|e| Failure::Unreachable(e.to_string()))
+        self.peers.client_of_member(self.target, &self.addr).map_err(|e| Failure::Unreachable(e.to_string()))
     }
 
     fn message(&self, body: &impl Serialize) -> Result<Message, Failure> {
@@ -150,8 +156,7 @@ impl Connection {
         postcard::from_bytes(&reply.body).map_err(other)
     }
 
-    /// A call with the timeout `within`. openraft's own timeouts for appends and votes are unsuitable, because they
-    /// depend on the heartbeat and not on the distance to the member.
+    /// A call with the timeout `within`. openraft itself waits for ever for the answer to an append or a vote.
     fn request<T>(&self, message: T, within: Duration) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(within);
@@ -295,7 +300,8 @@ impl Connection {
     async fn send_piece(&self, mut piece: Piece) -> Result<(usize, Duration), Status> {
         piece.envelope = self.peers.envelope(self.target);
         piece.lacks_majority = self.peers.contacts().lacks_majority();
-        let mut client = self.peers.client(&self.addr).map_err(|e| Status::unavailable(e.to_string()))?;
+        let mut client =
+            self.peers.client_of_member(self.target, &self.addr).map_err(|e| Status::unavailable(e.to_string()))?;
 
         let began = Instant::now();
         let reply = client.send_piece(self.request(piece, LONGEST_CALL)).await?.into_inner();
@@ -304,6 +310,21 @@ impl Connection {
             return Err(Status::aborted("it has a higher vote"));
         }
         Ok((usize::try_from(reply.received).unwrap_or(usize::MAX), began.elapsed()))
+    }
+
+    /// The bytes of this node's snapshot. A node that cannot read them stops, so that another leader sends its own.
+    async fn read(&self, snapshot: SnapshotBytes) -> Result<Vec<u8>, Failure> {
+        match snapshot.bytes().await {
+            Ok(bytes) => bytes.ok_or_else(|| other("a newer snapshot has arrived")),
+            Err(error) => {
+                let unreadable = StoreError::Raft(format!("the snapshot cannot be read: {error}"));
+                // An error of the engine is there already, and says more.
+                self.failure.send_modify(|failure| {
+                    failure.get_or_insert(unreadable);
+                });
+                Err(other(error))
+            }
+        }
     }
 
     /// Sends a snapshot in pieces, or as a stream if it is small or the member takes no pieces.
@@ -407,8 +428,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let send = async {
-            let data =
-                snapshot.snapshot.bytes().await.map_err(other)?.ok_or_else(|| other("a newer snapshot has arrived"))?;
+            let data = self.read(snapshot.snapshot).await?;
             Ok(self.send_snapshot(vote, &snapshot.meta, data.into(), option).await?)
         };
         tokio::select! {

@@ -82,7 +82,7 @@ struct Leader {
     hung_up: Option<u64>,
     /// Whether the leader's process has ended.
     gone: bool,
-    /// Number of snapshots that a leader is sending. It sends no heartbeats meanwhile.
+    /// Number of snapshots that a leader is sending. One of release 0.1.2 or earlier sends no heartbeats meanwhile.
     sending: usize,
     /// A leader has sent a message since this node started.
     has_sent: bool,

@@ -46,6 +46,8 @@ pub(crate) struct Peers {
     pub(crate) dialer: Dialer,
     known: Mutex<BTreeMap<u64, u64>>,
     channels: Mutex<HashMap<String, Link>>,
+    /// The new address of each member whose move is not in the log yet.
+    detours: Mutex<BTreeMap<u64, String>>,
     /// Connections for the application's calls, by member. Raft has connections of its own, because a service that
     /// reads its request slowly uses up the flow-control window of its connection.
     application_links: Mutex<BTreeMap<u64, ApplicationLink>>,
@@ -59,6 +61,18 @@ pub(crate) struct Peers {
     pub(crate) replaced_by: OnceLock<u64>,
     /// The last call of each node of a cluster that this one has replaced.
     pub(crate) retired_calls: Mutex<BTreeMap<u64, Instant>>,
+}
+
+/// See [`Peers::detour`].
+pub(crate) struct Detour<'a> {
+    peers: &'a Peers,
+    id: u64,
+}
+
+impl Drop for Detour<'_> {
+    fn drop(&mut self) {
+        self.peers.detours.lock().remove(&self.id);
+    }
 }
 
 impl Peers {
@@ -83,6 +97,7 @@ impl Peers {
             former: Mutex::new(FormerMembers::new(known.keys().copied())),
             known: Mutex::new(known),
             channels: Mutex::default(),
+            detours: Mutex::default(),
             application_links: Mutex::default(),
             contacts: PeerActivity::new(),
             ready: AtomicBool::new(true),
@@ -306,6 +321,18 @@ impl Peers {
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
+    }
+
+    /// The client for Raft's calls to member `id`, for which the membership has the address `recorded`.
+    pub(crate) fn client_of_member(&self, id: u64, recorded: &str) -> Result<Client, StoreError> {
+        let detour = self.detours.lock().get(&id).cloned();
+        self.client(detour.as_deref().unwrap_or(recorded))
+    }
+
+    /// Sends Raft's calls for member `id` to `addr`, until the result is dropped.
+    pub(crate) fn detour(&self, id: u64, addr: &str) -> Detour<'_> {
+        self.detours.lock().insert(id, addr.to_owned());
+        Detour { peers: self, id }
     }
 
     /// The connection for the application's calls to member `id`.

@@ -395,3 +395,22 @@ async fn a_long_read_does_not_block_the_leader() {
     reading.join().unwrap();
     assert_eq!((cluster.leader().await, node.status().term), (leader, term), "it led all the while");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_cannot_read_its_snapshot_stops_and_another_sends_its_own() {
+    let mut cluster = Cluster::start(SnapshotPolicy { every: 20, keep: 0 }).await;
+    let id = cluster.leader().await;
+    let (leader, lagging) = (cluster.nodes[&id].clone(), id % 3 + 1);
+    cluster.stop(lagging).await;
+    let mut last = 0;
+    for n in 0..30 {
+        last = leader.propose(put("k", &n.to_string()), SOON).await.unwrap().0;
+    }
+    leader.wait_for(SOON, |status| status.snapshot.is_some()).await.unwrap();
+
+    std::fs::write(cluster.path(id).join("snapshot"), "damaged").unwrap();
+    cluster.restart(lagging).await;
+    let stopped = leader.wait_for(SOON, |status| status.failure.is_some()).await.unwrap();
+    assert!(stopped.failure.as_ref().unwrap().contains("the snapshot cannot be read"), "{stopped:?}");
+    cluster.applied(lagging, last).await;
+}

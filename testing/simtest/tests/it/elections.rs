@@ -2,7 +2,7 @@
 //! that minutes of simulated time take little CPU time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,6 +59,8 @@ impl Application for Counter {
 struct Environment {
     servers: BTreeMap<u64, Server>,
     isolated: BTreeSet<u64>,
+    /// Addresses at which a node no longer listens.
+    vacated: BTreeSet<SocketAddr>,
     sync_times: BTreeMap<u64, Duration>,
     /// The time from which each node sends and receives again after a stall.
     resumes: BTreeMap<u64, Instant>,
@@ -76,10 +78,11 @@ impl Transport for Port {
     }
 
     fn carry(&self, addr: &str, call: Call) -> CallFuture {
-        let to = u64::from(addr.parse::<SocketAddr>().unwrap().port());
+        let addr: SocketAddr = addr.parse().unwrap();
+        let to = u64::from(addr.port());
         let environment = self.environment.lock();
         let is_cut = environment.isolated.contains(&self.id) || environment.isolated.contains(&to);
-        let server = environment.servers.get(&to).cloned();
+        let server = environment.servers.get(&to).filter(|_| !environment.vacated.contains(&addr)).cloned();
         let resumes = environment.resumes.get(&self.id).max(environment.resumes.get(&to)).copied();
         Box::pin(async move {
             if let Some(resumes) = resumes {
@@ -110,28 +113,35 @@ struct Leader {
 struct Cluster {
     environment: Arc<Mutex<Environment>>,
     nodes: BTreeMap<u64, Store<Counter>>,
+    disks: BTreeMap<u64, CrashEngine>,
 }
 
 impl Cluster {
     /// Bootstraps the voters `1..=size`.
     async fn start(size: u64, sync_time: Duration) -> Cluster {
-        let mut cluster = Cluster { environment: Arc::default(), nodes: BTreeMap::new() };
+        let mut cluster = Cluster { environment: Arc::default(), nodes: BTreeMap::new(), disks: BTreeMap::new() };
         cluster.set_sync_time(1..=size, sync_time);
 
         let members: BTreeMap<u64, String> = (1..=size).map(|id| (id, address(id).to_string())).collect();
         for id in 1..=size {
-            let start = Start::Bootstrap { members: members.clone() };
-            let mut config = StoreConfig::new(id, format!("node{id}"), Listen::Addr(address(id)), start);
-            config.timing = Timing { heartbeat: HEARTBEAT, ..Timing::default() };
-            let environment = cluster.environment.clone();
-            let simulated = Simulated {
-                engine: Arc::new(CrashEngine::new()),
-                wire: Arc::new(Port { id, environment: environment.clone() }),
-                sync_time: Arc::new(move || environment.lock().sync_times[&id]),
-            };
-            cluster.nodes.insert(id, Store::open_simulated(simulated, config, Counter::default()).await.unwrap());
+            cluster.open(address(id), CrashEngine::new(), Start::Bootstrap { members: members.clone() }).await;
         }
         cluster
+    }
+
+    async fn open(&mut self, addr: SocketAddr, disk: CrashEngine, start: Start) {
+        let id = u64::from(addr.port());
+        let mut config = StoreConfig::new(id, format!("node{id}"), Listen::Addr(addr), start);
+        config.timing = Timing { heartbeat: HEARTBEAT, ..Timing::default() };
+
+        let environment = self.environment.clone();
+        let simulated = Simulated {
+            engine: Arc::new(disk.clone()),
+            wire: Arc::new(Port { id, environment: environment.clone() }),
+            sync_time: Arc::new(move || environment.lock().sync_times[&id]),
+        };
+        self.nodes.insert(id, Store::open_simulated(simulated, config, Counter::default()).await.unwrap());
+        self.disks.insert(id, disk);
     }
 
     /// Bootstraps on fast disks, and waits until node 1 leads and the disks are idle.
@@ -354,5 +364,47 @@ fn fast_followers_quickly_replace_a_leader_whose_disk_hangs() {
         cluster.set_sync_time([1], MINUTE * 60);
         assert!(cluster.nodes[&1].propose(1, FAILOVER).await.is_err());
         assert_eq!(cluster.nodes[&3].status().leader, Some(2));
+    });
+}
+
+#[test]
+fn a_follower_whose_disk_hangs_does_not_count_for_the_majority() {
+    with_seeds(|| async {
+        let cluster = Cluster::led_by_node_1(2).await;
+        cluster.set_sync_time([2], MINUTE * 60);
+        assert!(cluster.nodes[&1].propose(1, FAILOVER).await.is_err());
+        assert!(!cluster.nodes[&1].has_quorum());
+    });
+}
+
+#[test]
+fn a_new_leader_commits_its_first_entry_with_a_voter_that_has_moved() {
+    with_seeds(|| async {
+        let mut cluster = Cluster::led_by_node_1(2).await;
+        let (old, new) = (cluster.nodes[&1].clone(), cluster.nodes[&2].clone());
+        let last_log = new.status().last_log;
+        tokio::spawn(async move { old.hand_over_leadership(Some(2), FAILOVER).await });
+        new.wait_for(MINUTE, |status| status.last_log > last_log).await.unwrap();
+
+        // Node 1 has voted, and loses power before it has the new leader's first entry.
+        let disk = cluster.disks[&1].after_crash().into_iter().next().unwrap();
+        cluster.set_sync_time([1], MINUTE * 60);
+        cluster.environment.lock().vacated.insert(address(1));
+        sleep(FAILOVER).await;
+
+        let moved = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 2), 1));
+        cluster.set_sync_time([1], FAST_SYNC);
+        cluster.open(moved, disk, Start::Existing).await;
+        let recorded = new.wait_for(MINUTE, |status| status.voters[&1].addr == moved.to_string()).await;
+        assert!(recorded.is_some(), "{:?}", new.status());
+        new.propose(1, MINUTE).await.unwrap();
+    });
+}
+
+#[test]
+fn the_only_voter_is_always_confirmed() {
+    with_seeds(|| async {
+        let cluster = Cluster::led_by_node_1(1).await;
+        assert_eq!(cluster.nodes[&1].status().quorum_ack_ms, Some(0));
     });
 }
