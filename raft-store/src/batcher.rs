@@ -15,9 +15,10 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::members;
+use crate::state::Raft;
 use crate::transport::proto::Applied;
 use crate::transport::{Outcome, Peers, Remote};
-use crate::types::{Blob, Proposal, Raft};
+use crate::types::{Blob, Proposal};
 
 /// Largest command. With [`MAX_BATCH_BYTES`] this keeps a record below the engine's limit.
 pub(crate) const MAX_COMMAND_BYTES: usize = 64 << 10;

@@ -15,9 +15,10 @@ use tokio::time::{Instant, timeout_at};
 use crate::config::ElectionTimeouts;
 use crate::election::{Candidate, ElectionTimer, WITH_PRE_VOTE, is_majority, successor};
 use crate::error::StoreError;
+use crate::state::Raft;
 use crate::status::Member;
 use crate::transport::{PreVote, Remote};
-use crate::types::{LogId, Raft, StoredMembership, TypeConfig, Vote};
+use crate::types::{LogId, StoredMembership, TypeConfig, Vote};
 
 /// Timeout for a voter's answer, including a new connection.
 const ASK_WITHIN: Duration = Duration::from_secs(2);

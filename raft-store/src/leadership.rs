@@ -20,8 +20,9 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::config::ElectionTimeouts;
 use crate::election::{WITH_PRE_VOTE, is_majority};
 use crate::members::{self, Members};
+use crate::state::Raft;
 use crate::transport::{Peers, Remote};
-use crate::types::{Metrics, Raft, StoredMembership};
+use crate::types::{Metrics, StoredMembership};
 
 /// Minimum silence of the majority before the leader reports it: two round trips between the farthest members.
 const MIN_MAJORITY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,6 +46,8 @@ pub(crate) fn has_quorum(raft: &Raft, peers: &Peers, timeouts: ElectionTimeouts)
         _ if peers.replaced_by.get().is_some() => false,
         ServerState::Leader => !contacts.lacks_majority(),
         ServerState::Shutdown => false,
+        // A leader's first heartbeat may arrive before the entry that makes this node a member.
+        _ if metrics.membership_config.log_id().is_none() => false,
         // openraft reports the last leader until there is another one.
         _ => {
             let within = timeouts.for_position(0).min + peers.slowness().slack(Instant::now());

@@ -8,9 +8,9 @@ use tokio::time::sleep;
 
 use crate::members::Members;
 use crate::retry_backoff::RetryBackoff;
+use crate::state::Raft;
 use crate::transport::proto::membership_reply::Outcome;
 use crate::transport::{Remote, address_for_peer, is_unspecified};
-use crate::types::Raft;
 
 /// Time for the leader's calls to arrive after a start, and the pause between attempts.
 const PAUSE: Duration = Duration::from_secs(2);

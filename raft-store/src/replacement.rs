@@ -8,8 +8,8 @@ use tokio::time::sleep;
 
 use crate::config::ElectionTimeouts;
 use crate::leadership::has_quorum;
+use crate::state::Raft;
 use crate::transport::Remote;
-use crate::types::Raft;
 
 /// Pause between two rounds of calls, and their timeout.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -12,8 +12,9 @@ use crate::error::StoreError;
 use crate::flusher::Flusher;
 use crate::retry_backoff::RetryBackoff;
 use crate::rollback::{Memory, Standing, floor_of};
+use crate::state::Raft;
 use crate::transport::Remote;
-use crate::types::{Raft, StoredMembership};
+use crate::types::StoredMembership;
 
 /// Timeout of a voter's answer, including a new connection.
 const ASK_WITHIN: Duration = Duration::from_secs(2);

@@ -25,6 +25,7 @@ use crate::leadership;
 use crate::members::Members;
 use crate::request_handler::HandlerSlot;
 use crate::rollback::Refusal;
+use crate::state::Raft;
 use crate::transport::proto::raft_server::Raft as RaftService;
 use crate::transport::proto::{
     Envelope, HelloReply, HelloRequest, JoinRequest, MembershipReply, Message, Piece, PieceReply, PreVoteReply,
@@ -35,7 +36,7 @@ use crate::transport::proto::{
 use crate::transport::{
     AppendReply, Candidacy, Inbox, MAX_UPLOAD_BYTES, Outcome, PeerConnection, Peers, Remote, UploadError,
 };
-use crate::types::{Raft, Snapshot, SnapshotBytes, StoredMembership, Vote};
+use crate::types::{Snapshot, SnapshotBytes, StoredMembership, Vote};
 use crate::unsynced_appends::UnsyncedAppends;
 
 /// Maximum deadline that a caller can set for the leader.

@@ -8,10 +8,10 @@ use openraft::errors::{InitializeError, RaftError};
 use crate::config::{Start, StoreConfig};
 use crate::error::StoreError;
 use crate::retry_backoff::RetryBackoff;
+use crate::state::Raft;
 use crate::status::Member;
 use crate::transport::proto::{Changed, JoinRequest, membership_reply};
 use crate::transport::{Peers, Remote, address_for_peer, check_addr};
-use crate::types::Raft;
 
 /// Minimum pause between attempts to reach other members.
 const PAUSE: Duration = Duration::from_millis(50);

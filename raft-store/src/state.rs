@@ -31,6 +31,9 @@ const VERSION_BYTES: usize = 2;
 /// Maximum number of entries that are applied under one lock of the state.
 const MAX_APPLIED_TOGETHER: usize = 4096;
 
+/// The handle of openraft, whose type names its state machine.
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
 /// The state, shared with readers.
 pub(crate) struct Shared<A> {
     inner: RwLock<Inner<A>>,

@@ -33,10 +33,9 @@ use crate::member_server::{MountSlot, RaftListener};
 use crate::members::{self, Members};
 use crate::open::close;
 use crate::request_handler::HandlerSlot;
-use crate::state::Shared;
+use crate::state::{Raft, Shared};
 use crate::transport::proto::{Applied, membership_reply};
 use crate::transport::{Outcome, Remote};
-use crate::types::Raft;
 
 pub use self::builder::StoreBuilder;
 

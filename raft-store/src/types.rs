@@ -11,7 +11,6 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::task::JoinHandle;
 
-use crate::state::StateMachine;
 use crate::status::Member;
 
 openraft::declare_raft_types!(
@@ -29,7 +28,6 @@ pub(crate) type Vote = openraft::Vote<LeaderId<u64, NodeId>>;
 pub(crate) type Entry = alias::DefaultEntryOf<TypeConfig>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, SnapshotBytes>;
-pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// The vote of a node that has saved none. Every other vote is higher.

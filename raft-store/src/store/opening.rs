@@ -30,9 +30,9 @@ use crate::rollback::{Memory, RollbackGuard};
 use crate::service::Service;
 use crate::simulated::Simulated;
 use crate::start;
-use crate::state::{StateMachine, restore_failed};
+use crate::state::{Raft, StateMachine, restore_failed};
 use crate::transport::{Dialer, Network, Peers, Remote, bind, check_addr};
-use crate::types::{LogId, Raft};
+use crate::types::LogId;
 use crate::{leadership, own_address, rollback_task};
 
 /// Maximum log entries in one message to a lagging peer (and at most 1 MiB).

@@ -408,3 +408,12 @@ fn the_only_voter_is_always_confirmed() {
         assert_eq!(cluster.nodes[&1].status().quorum_ack_ms, Some(0));
     });
 }
+
+#[test]
+fn a_follower_reports_its_first_leader_only_with_the_voters() {
+    with_seeds(|| async {
+        let cluster = Cluster::start(3, FAST_SYNC).await;
+        let led = cluster.nodes[&3].wait_for(MINUTE, |status| status.leader.is_some()).await.unwrap();
+        assert_eq!(led.voters.len(), 3);
+    });
+}
