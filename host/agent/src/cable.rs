@@ -4,13 +4,17 @@
 //! It is a TAP interface, which the switch uses as a port. So the switch can forward busy flows in the kernel, as on
 //! any other interface.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read, Write};
 
+use dmux_kernel::netlink::Netlink;
+use dmux_kernel::{link, tap};
 use dmux_netdev::tun::Sysctl;
 use dmux_wire::internal::ip_packet::is_ipv6;
 use dmux_wire::offload::{Coalescer, Layer, MAX_GSO_SIZE, OFFLOAD_LEN, Offload};
 use dmux_wire::{Ethernet, MacAddr, WireError, ethernet};
-use tun_rs::{AsyncDevice, DeviceBuilder};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 use super::batch::{BATCH, Batch};
 use super::device::MTU;
@@ -20,9 +24,14 @@ pub const CABLE: &str = "dmux-cable";
 /// The agent's MAC address on it.
 pub const AGENT_MAC: MacAddr = MacAddr([2, 0x64, 0, 0, 0, 0xff]);
 
+/// A deleted interface reports only an error, and [`Cable::receive`] must run to restore it.
+const READABLE_OR_DELETED: Interest = Interest::READABLE.add(Interest::ERROR);
+
 /// The agent's end of the cable.
 pub(super) struct Cable {
-    device: AsyncDevice,
+    device: AsyncFd<File>,
+    /// The interface's index.
+    index: u32,
     buffer: Vec<u8>,
     /// The frame that is being built.
     frame: Vec<u8>,
@@ -33,13 +42,18 @@ pub(super) struct Cable {
 impl Cable {
     /// Creates the interface, and brings it up.
     pub fn create() -> io::Result<Self> {
-        let builder = DeviceBuilder::new().name(CABLE).layer(tun_rs::Layer::L2).mtu(MTU).enable(false);
-        let device = builder.with(|builder| _ = builder.offload(true)).build_async()?;
+        let file = tap::open(CABLE).map_err(|error| io::Error::new(error.cause.kind(), format!("{CABLE}: {error}")))?;
+        let index = link::index_of(CABLE).ok_or(io::ErrorKind::NotFound)?.cast_unsigned();
+
         // This fails if /proc/sys is read-only. The kernel then sends IPv6 frames of its own, which `receive` skips.
         let _ = Sysctl::IPV6_OFF.set(CABLE);
-        device.enabled(true)?;
+        set_up(index)?;
+
+        // SAFETY: the file owns the descriptor and keeps it open for its lifetime.
+        let device = unsafe { AsyncFd::register_with_interest(file, READABLE_OR_DELETED) }?;
         Ok(Self {
             device,
+            index,
             buffer: vec![0; OFFLOAD_LEN + MAX_GSO_SIZE],
             frame: Vec::new(),
             unsent: Coalescer::new(Layer::Ethernet),
@@ -48,14 +62,14 @@ impl Cable {
 
     /// Waits until the switch has sent something.
     pub async fn readable(&self) -> io::Result<()> {
-        self.device.readable().await
+        self.device.ready(READABLE_OR_DELETED).await.map(drop)
     }
 
     /// Adds the IP packets that the switch has sent. Returns the number of its frames, including those of ARP.
     pub fn receive(&mut self, batch: &mut Batch) -> io::Result<usize> {
         let mut frames = 0;
         for _ in 0..BATCH {
-            match self.device.try_recv(&mut self.buffer) {
+            match self.device.try_io(READABLE_OR_DELETED, |mut file| file.read(&mut self.buffer)) {
                 Ok(length) => match unpack(&mut self.buffer[..length], batch) {
                     Ok(count) => frames += count,
                     Err(error) => batch.dropped.push(error.into()),
@@ -91,12 +105,12 @@ impl Cable {
     /// Writes the waiting frames.
     pub fn flush(&mut self) {
         for piece in self.unsent.pieces() {
-            match self.device.try_send(piece.bytes) {
+            match self.device.get_ref().write(piece.bytes) {
                 Ok(_) => {}
                 // Before Linux 6.2, a TAP interface takes no batches of UDP. Single frames may be lost as on any link.
                 Err(_) if piece.frames > 1 => {
                     for frame in piece.split().iter() {
-                        let _ = self.device.try_send(frame);
+                        let _ = self.device.get_ref().write(frame);
                     }
                 }
                 Err(error) => tracing::debug!(%error, "a packet could not be sent to the switch"),
@@ -107,11 +121,15 @@ impl Cable {
 
     /// Repairs the interface after another program has set it down or deleted it.
     pub fn restore(&mut self) -> io::Result<()> {
-        if self.device.enabled(true).is_err() {
+        if set_up(self.index).is_err() {
             *self = Self::create()?;
         }
         Ok(())
     }
+}
+
+fn set_up(index: u32) -> io::Result<()> {
+    link::set_up_with_mtu(&Netlink::for_routing()?, index, MTU.into())
 }
 
 /// Adds the IP packets of one read, which the kernel may have coalesced. Returns the number of frames to the agent.

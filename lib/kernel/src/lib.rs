@@ -20,6 +20,7 @@ pub mod route;
 pub mod rule;
 pub mod sock_diag;
 pub mod socket;
+pub mod tap;
 #[cfg(test)]
 mod testing;
 pub mod udp_table;

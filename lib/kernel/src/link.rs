@@ -130,6 +130,26 @@ pub fn set_up_without_arp(socket: &Netlink, index: u32) -> io::Result<()> {
     socket.change(&RouteNetlinkMessage::NewLink(link))
 }
 
+/// Sets an interface up, with this MTU.
+pub fn set_up_with_mtu(socket: &Netlink, index: u32, mtu: u32) -> io::Result<()> {
+    let mut link = message(index);
+    link.header.flags = LinkFlags::Up;
+    link.header.change_mask = link.header.flags;
+    link.attributes.push(LinkAttribute::Mtu(mtu));
+    socket.change(&RouteNetlinkMessage::SetLink(link))
+}
+
+/// An ioctl request for the interface of this name.
+pub fn interface_request(interface: &str) -> libc::ifreq {
+    // SAFETY: a plain C structure for which all-zero bytes are valid.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    // The zeroed rest terminates the name.
+    for (to, from) in request.ifr_name.iter_mut().take(libc::IFNAMSIZ - 1).zip(interface.bytes()) {
+        *to = from as libc::c_char;
+    }
+    request
+}
+
 /// Gives an interface a description, which `ip link` shows as its alias.
 pub fn set_alias(socket: &Netlink, index: u32, alias: &str) -> io::Result<()> {
     let mut link = message(index);

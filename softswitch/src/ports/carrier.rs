@@ -21,7 +21,7 @@ use super::kernel_share::LocalAddressFilter;
 use super::shaper::Line;
 use super::socket::{Unbound, bound_index};
 use super::xdp::XdpPort;
-use super::{Device, PortId, tap};
+use super::{Device, PortId};
 
 /// Polling interval of the link state.
 pub const LINK_POLL: Duration = Duration::from_millis(50);
@@ -101,7 +101,7 @@ impl Carrier {
     /// Whether the port's descriptors still belong to the interface. They never attach to a new one of the same name.
     pub(crate) fn is_attached(&self) -> bool {
         if let Some(file) = &self.tap {
-            return tap::is_attached(file);
+            return dmux_kernel::tap::is_attached(file);
         }
         let index = match self.interface.index() {
             Ok(index) => index,

@@ -2,9 +2,9 @@
 
 use std::ffi::CStr;
 use std::io;
-use std::mem;
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use dmux_kernel::link::interface_request;
 use socket2::{Domain, Socket, Type};
 
 use super::shaper::Speed;
@@ -32,17 +32,6 @@ enum Ethtool {
 const SPEED_UNKNOWN: u32 = u32::MAX;
 /// `ETH_FLAG_RXVLAN`
 const STRIPS_VLAN: u32 = 1 << 8;
-
-/// An ioctl request for the interface of this name.
-pub(super) fn interface_request(interface: &str) -> libc::ifreq {
-    // SAFETY: a plain C structure for which all-zero bytes are valid.
-    let mut request: libc::ifreq = unsafe { mem::zeroed() };
-    // The zeroed rest terminates the name.
-    for (to, from) in request.ifr_name.iter_mut().take(libc::IFNAMSIZ - 1).zip(interface.bytes()) {
-        *to = from as libc::c_char;
-    }
-    request
-}
 
 /// An interface, by its name in the network namespace of the thread that has created this value.
 #[derive(Debug)]

@@ -7,8 +7,9 @@ use std::mem;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use dmux_kernel::link::interface_request;
+
 use super::fanout;
-use super::interface::interface_request;
 use crate::kernel_path::KernelPort;
 
 /// Maximum addresses of one interface in the filter, which compares packets with all of them.
