@@ -9,6 +9,12 @@ use crate::error::StoreError;
 
 /// Number of election slots. Voters in different slots never start an election at the same tick.
 pub const ELECTION_SLOTS: u64 = 8;
+/// Timeout of calls to members. Only a call that hangs on a live connection takes this long, for example because the
+/// member's disk does not respond.
+pub(crate) const LONGEST_CALL: Duration = Duration::from_secs(10);
+/// Timeout of a vote request. Unlike an append it is not repeated, and the voter may first have to save its votes for
+/// several other candidates, with three syncs each.
+pub(crate) const LONGEST_VOTE: Duration = Duration::from_secs(60);
 /// A tick, in halves of the configured heartbeat. The leader's heartbeats are one tick apart.
 const TICK_HALF_HEARTBEATS: u32 = 3;
 /// Ticks without a message from the leader after which the first slot starts an election.

@@ -17,11 +17,12 @@ use tokio::time::{Instant, timeout_at};
 pub(crate) use self::voters::NoQuorum;
 use self::voters::{FormerVoter, voters_of};
 use crate::app::Application;
+use crate::config::LONGEST_CALL;
 use crate::levels;
 use crate::state::Raft;
 use crate::status::Member;
 use crate::transport::proto::{Changed, JoinRequest, Leader, MembershipReply, membership_reply};
-use crate::transport::{LONGEST_CALL, Peers, Remote, check_addr, is_unspecified};
+use crate::transport::{Peers, Remote, check_addr, is_unspecified};
 use crate::types::{Blob, Metrics, NodeId, Proposal, TypeConfig};
 
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::transport::{LONGEST_CALL, LONGEST_VOTE};
+use crate::config::{LONGEST_CALL, LONGEST_VOTE};
 
 /// Shorter delays occur on every machine, and the configured timeouts cover them.
 const MIN_DELAY: Duration = Duration::from_millis(50);

@@ -69,7 +69,7 @@ impl Cable {
     pub fn receive(&mut self, batch: &mut Batch) -> io::Result<usize> {
         let mut frames = 0;
         for _ in 0..BATCH {
-            match self.device.try_io(READABLE_OR_DELETED, |mut file| file.read(&mut self.buffer)) {
+            match self.try_read() {
                 Ok(length) => match unpack(&mut self.buffer[..length], batch) {
                     Ok(count) => frames += count,
                     Err(error) => batch.dropped.push(error.into()),
@@ -86,6 +86,15 @@ impl Cable {
             }
         }
         Ok(frames)
+    }
+
+    /// Reads one frame into the buffer. `try_io` takes one interest at a time, and would never read with both.
+    fn try_read(&mut self) -> io::Result<usize> {
+        let mut read_if = |interest| self.device.try_io(interest, |mut file| file.read(&mut self.buffer));
+        match read_if(Interest::READABLE) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => read_if(Interest::ERROR),
+            read => read,
+        }
     }
 
     /// Sends an IP packet at the next [`flush`](Self::flush).

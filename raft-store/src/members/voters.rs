@@ -11,7 +11,7 @@ use openraft::rt::WatchReceiver;
 use tokio::time::{Instant, timeout_at};
 
 use super::{ChangeError, Members};
-use crate::transport::LONGEST_CALL;
+use crate::config::LONGEST_CALL;
 use crate::types::{LogId, Metrics, Proposal, StoredMembership};
 
 /// What becomes of a node that loses its vote.

@@ -38,12 +38,6 @@ pub(crate) use tls::{Dialer, chain, server_identity};
 
 /// Maximum message size: an append of 1 MiB, or one entry of the maximum size, with room to spare.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 4 << 20;
-/// Timeout of calls to members. Only a call that hangs on a live connection takes this long, for example because the
-/// member's disk does not respond.
-pub(crate) const LONGEST_CALL: Duration = Duration::from_secs(10);
-/// Timeout of a vote request. Unlike an append it is not repeated, and the voter may first have to save its votes for
-/// several other candidates, with three syncs each.
-pub(crate) const LONGEST_VOTE: Duration = Duration::from_secs(60);
 /// A connection without incoming data for this long gets a keepalive ping.
 ///
 /// With [`KEEPALIVE_TIMEOUT`] this bounds how long a member lags after an outage: TCP's own retransmission would pause
