@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-# The version of the JSON that this was written for: that of Rust 1.95.
-FORMAT_VERSION = 57
+# The version of the JSON that this was written for: that of Rust 1.100.
+FORMAT_VERSION = 61
 
 # Keywords that are names of fields in .proto files.
 KEYWORDS = {"match", "type"}
