@@ -157,6 +157,27 @@ fn one_gateway_of_one_then_of_two_then_of_three_gets_a_new_address() {
 
 #[test]
 #[ignore = "needs nft"]
+fn an_idle_server_is_up_again_just_after_its_gateway_has_rebooted() {
+    inside(|| {
+        let mut net = Network::new("berlin", "server");
+        net.serve_tcp("server", "0.0.0.0:80");
+        net.start("berlin", UP);
+        net.join("server", "member --group 80/tcp");
+
+        // The gateway loses the tunnel and the member, and cannot tell the server.
+        ip("link set berlin nomaster");
+        net.run("berlin", "down");
+        net.process("berlin").succeeds().unwrap();
+        net.start("berlin", "up");
+        ip("link set berlin master internet");
+
+        let said = net.run("server", "up");
+        assert!(said.contains("visitors reach the server at 203.0.113.1:80/tcp"), "{said}");
+    });
+}
+
+#[test]
+#[ignore = "needs nft"]
 fn a_gateway_answers_from_the_address_that_machines_know() {
     inside(|| {
         // The server's NAT drops answers from any other address.

@@ -1,7 +1,7 @@
 //! A server's membership at one gateway: joins, renews and leaves, as the server's health requires.
 //!
 //! `Memberships` runs each as a task. In each round the task acts on the server's current health, reports its status,
-//! and waits for the next renewal, a change of health, or the daemon's stop.
+//! and waits for the next renewal, a change of health, a query of the status, or the daemon's stop.
 //!
 //! | the server's condition | the membership |
 //! | --- | --- |
@@ -21,6 +21,9 @@ use super::{Gateway, JoinError, Notice, RETRY, Server, Share, Stop};
 use crate::health::Condition;
 use crate::monitor::HealthReport;
 
+/// Age from which a lease is renewed early for a query of the status. It bounds the traffic that queries can cause.
+const CONFIRM_AFTER: Duration = Duration::from_secs(1);
+
 /// What happens if a gateway refuses the first attempt to join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FirstRefusal {
@@ -38,6 +41,8 @@ pub(super) struct Membership<G> {
     /// `None` while the server is not a member.
     lease_end: Option<Instant>,
     status: watch::Sender<MembershipStatus>,
+    /// Changes with each query of the status.
+    queries: watch::Receiver<()>,
 }
 
 /// The result of one round of a membership.
@@ -57,9 +62,14 @@ enum Next {
 }
 
 impl<G: Gateway> Membership<G> {
-    pub(super) fn new(server: Arc<Server>, gateway: G, first_refusal: FirstRefusal) -> Self {
+    pub(super) fn new(
+        server: Arc<Server>,
+        gateway: G,
+        first_refusal: FirstRefusal,
+        queries: watch::Receiver<()>,
+    ) -> Self {
         let status = watch::Sender::new(MembershipStatus { registration: gateway.registration(), status: None });
-        Self { server, gateway, first_refusal, lease_end: None, status }
+        Self { server, gateway, first_refusal, lease_end: None, status, queries }
     }
 
     /// Follows the membership's status.
@@ -97,9 +107,26 @@ impl<G: Gateway> Membership<G> {
 
     async fn wait_for(&mut self, next: Next) {
         match next {
-            Next::Renewal(lease) => self.gateway.renewal_due(lease).await,
+            Next::Renewal(lease) => self.wait_for_renewal(lease).await,
             Next::Retry => tokio::time::sleep(RETRY).await,
             Next::Nothing => std::future::pending().await,
+        }
+    }
+
+    /// A query of the status makes the renewal due early. Between the rare renewals of an idle lease, the gateway may
+    /// have moved or lost its members, and only a request finds that out. The agent, which asks before it visits the
+    /// group, would otherwise blame a firewall for the missing answer.
+    async fn wait_for_renewal(&mut self, lease: Duration) {
+        // The gateway has just answered, which confirms the status for all earlier queries.
+        self.queries.mark_unchanged();
+        let query = async {
+            tokio::time::sleep(CONFIRM_AFTER).await;
+            self.queries.changed().await
+        };
+
+        tokio::select! {
+            () = self.gateway.renewal_due(lease) => {}
+            Ok(()) = query => {}
         }
     }
 

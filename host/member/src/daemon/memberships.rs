@@ -33,13 +33,22 @@ pub(super) struct Memberships {
     health: HealthMonitor,
     /// Any send ends all tasks. The initial value has no meaning.
     stop: watch::Sender<Stop>,
+    /// Tells the tasks of each query of their status.
+    queries: watch::Sender<()>,
     tasks: JoinSet<Result<(), JoinError>>,
     running: Vec<Running>,
 }
 
 impl Memberships {
     pub fn new(server: Arc<Server>, health: HealthMonitor) -> Self {
-        Self { server, health, stop: watch::Sender::new(Stop::Leave), tasks: JoinSet::new(), running: Vec::new() }
+        Self {
+            server,
+            health,
+            stop: watch::Sender::new(Stop::Leave),
+            queries: watch::Sender::new(()),
+            tasks: JoinSet::new(),
+            running: Vec::new(),
+        }
     }
 
     /// Joins at a gateway. The notices name that gateway if it is one of several.
@@ -52,7 +61,7 @@ impl Memberships {
         let closes_flows = server.close_on_failure.unwrap_or(!server.is_tcp());
         let log = StatusLog::new(server.config.member, group, closes_flows);
 
-        let membership = Membership::new(server.clone(), gateway, first_refusal);
+        let membership = Membership::new(server.clone(), gateway, first_refusal, self.queries.subscribe());
         let status = membership.status();
         let task = self.tasks.spawn(membership.run(self.health.clone(), log, self.stop.subscribe()));
         self.running.push(Running { task, status });
@@ -71,8 +80,9 @@ impl Memberships {
         }
     }
 
-    /// The current status of each membership.
-    pub fn statuses(&self) -> Vec<MembershipStatus> {
+    /// The last status of each membership. Those with an old lease then renew it, so that the next query is up to date.
+    pub fn query_statuses(&self) -> Vec<MembershipStatus> {
+        self.queries.send_replace(());
         self.running.iter().map(|running| running.status.borrow().clone()).collect()
     }
 
@@ -96,5 +106,98 @@ impl Memberships {
             result = result.and(Err(failure));
         }
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+    use std::time::Duration;
+
+    use dmux_wire::ipv4::TCP;
+    use tokio::sync::mpsc;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::core::MemberConfig;
+    use crate::daemon::{Lease, Share};
+
+    const SECOND: Duration = Duration::from_secs(1);
+    /// No renewal of it is due during a test.
+    const LONG_LEASE: Duration = Duration::from_hours(1);
+
+    /// Grants long leases, and counts them.
+    #[derive(Clone, Default)]
+    struct CountingGateway(Arc<AtomicU32>);
+
+    impl CountingGateway {
+        fn leases(&self) -> u32 {
+            self.0.load(Ordering::Relaxed)
+        }
+    }
+
+    impl Gateway for CountingGateway {
+        fn registration(&self) -> Option<SocketAddrV4> {
+            None
+        }
+
+        async fn join(&mut self, _: Share) -> Result<Lease, JoinError> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            Ok(Lease { duration: LONG_LEASE, failed_checks: None, ipv6_failure: None })
+        }
+
+        async fn leave(&mut self) -> Result<(), JoinError> {
+            Ok(())
+        }
+    }
+
+    fn join_at(gateways: &[CountingGateway]) -> Memberships {
+        let group = "198.51.100.20:80".parse().unwrap();
+        let member: SocketAddrV4 = "203.0.113.7:80".parse().unwrap();
+        let server = Server {
+            config: MemberConfig { group, transport: TCP, member, weight: 1, backup: false },
+            group_name: format!("{group}/tcp"),
+            last_port: group.port(),
+            local_address: *member.ip(),
+            direct_device: None,
+            full_while: None,
+            close_on_failure: None,
+            gateway_check: None,
+            notices: mpsc::unbounded_channel().0,
+        };
+
+        let mut memberships = Memberships::new(Arc::new(server), HealthMonitor::start(None));
+        for gateway in gateways {
+            memberships.add(gateway.clone(), gateways.len() > 1, FirstRefusal::Fails);
+        }
+        memberships
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_query_renews_the_long_lease_at_each_gateway_once() {
+        let gateways = [CountingGateway::default(), CountingGateway::default()];
+        let memberships = join_at(&gateways);
+        sleep(5 * SECOND).await;
+        assert_eq!(gateways.each_ref().map(CountingGateway::leases), [1, 1]);
+
+        memberships.query_statuses();
+        sleep(SECOND / 100).await;
+        assert_eq!(gateways.each_ref().map(CountingGateway::leases), [2, 2]);
+
+        sleep(60 * SECOND).await;
+        assert_eq!(gateways.each_ref().map(CountingGateway::leases), [2, 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_queries_cause_one_renewal_a_second() {
+        let gateway = CountingGateway::default();
+        let memberships = join_at(std::slice::from_ref(&gateway));
+
+        // For 10.5 s.
+        for _ in 0..105 {
+            sleep(SECOND / 10).await;
+            memberships.query_statuses();
+        }
+        assert_eq!(gateway.leases(), 1 + 10);
     }
 }

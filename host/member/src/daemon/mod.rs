@@ -197,7 +197,7 @@ pub async fn serve(
         tokio::select! {
             how = &mut stop => return memberships.end(how).await,
             // The caller may have given up.
-            reply = requests.next() => drop(reply.send(Json(memberships.statuses()))),
+            reply = requests.next() => drop(reply.send(Json(memberships.query_statuses()))),
             Some(failure) = memberships.next_failure() => {
                 // The first failure is the one to report.
                 let _ = memberships.end(Stop::Leave).await;
@@ -227,7 +227,7 @@ pub async fn serve_at_changing_gateways(
     loop {
         tokio::select! {
             how = &mut stop => return memberships.end(how).await,
-            reply = requests.next() => drop(reply.send(Json(memberships.statuses()))),
+            reply = requests.next() => drop(reply.send(Json(memberships.query_statuses()))),
             Some(failure) = memberships.next_failure() => return Err(failure),
             Ok(()) = registrations.changed() => {
                 let wanted = registrations.borrow_and_update().clone();

@@ -48,6 +48,8 @@ pub(super) fn listen(server: &Server) -> StatusRequests<Json<Vec<MembershipStatu
 }
 
 /// The memberships of the daemon on this machine that keeps `server` in a group, given as `ADDRESS:PORT/PROTOCOL`.
+///
+/// The daemon answers with what it has last heard from the gateways, and then renews its leases.
 pub async fn memberships(group: &str, server: SocketAddrV4) -> io::Result<Vec<MembershipStatus>> {
     query_as(KIND, &socket_name(group, server)).await
 }
