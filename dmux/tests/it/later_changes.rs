@@ -150,6 +150,8 @@ fn one_gateway_of_one_then_of_two_then_of_three_gets_a_new_address() {
         // The server learns this address from the other gateways.
         net.readdress("oslo", "203.0.113.23");
         net.run("oslo", "up --address 203.0.113.23");
+        let knows_address = || net.sh("server", "cat dmux/machine/network.json").contains("203.0.113.23");
+        wait("the server knows the new address", || knows_address().then_some(()));
         net.visits("paris", "203.0.113.23:80");
         net.shows("berlin", "status", "all is well");
     });

@@ -18,6 +18,8 @@ pub struct RelayStatus {
     pub nearest: Option<Ipv4Addr>,
     /// A site has another list of sites than this machine's map, so one of the two is outdated.
     pub is_map_disputed: bool,
+    /// The inner addresses of the other sites that do not answer their probes.
+    pub silent_sites: Vec<Ipv4Addr>,
     /// Faults of devices and ports, for `dmux status`.
     pub problems: Vec<String>,
     /// Why the firewall rules against forged source addresses (`guard.rs`) could not be set.

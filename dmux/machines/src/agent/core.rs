@@ -16,6 +16,7 @@ use super::checks::{Plan, Round};
 use super::connection::Connection;
 use super::control::AgentStatus;
 use super::daemons::{self, ControllerSettings, Daemon};
+use super::silent_sites::SilentSites;
 use crate::local_address;
 use crate::settings::Settings;
 
@@ -141,6 +142,7 @@ pub(super) struct Core {
     site_daemons: Vec<Daemon>,
     host_daemons: Vec<Daemon>,
     asking: Asking,
+    silent_sites: SilentSites,
     /// Why the last question has failed.
     refusal: Option<Refused>,
     /// When to log that no site answers.
@@ -269,6 +271,7 @@ impl Core {
 
     fn on_relay(&mut self, now: Duration, status: RelayStatus, actions: &mut Vec<Action>) {
         let has_moved = status.nearest != self.relay.nearest;
+        self.silent_sites.update(now, &status.silent_sites);
         self.relay = status;
         if has_moved {
             match self.site_in_use() {
@@ -358,7 +361,10 @@ impl Core {
             MAX_INTERVAL
         };
         let for_renewals = Duration::from_secs(network.certificate_lifetime_s.into()) / QUESTIONS_IN_A_LIFETIME;
-        Some(last + for_renewals.clamp(MIN_INTERVAL, longest))
+        let routine = last + for_renewals.clamp(MIN_INTERVAL, longest);
+
+        let for_silent_site = self.silent_sites.next_question(last).unwrap_or(Duration::MAX);
+        Some(routine.min(for_silent_site))
     }
 
     fn ask_if_due(&mut self, now: Duration, actions: &mut Vec<Action>) {

@@ -17,6 +17,7 @@ mod edits;
 mod locator;
 mod questions;
 mod relay;
+mod silent_sites;
 mod supervisor;
 #[cfg(test)]
 mod tests;

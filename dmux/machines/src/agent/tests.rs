@@ -9,6 +9,7 @@ use dmux_controller::model::Fingerprint;
 use dmux_host_agent::{DropCause, DropCount, DropReason, OwnServer};
 
 use super::core::{MAX_INTERVAL, MIN_INTERVAL, TESTS_AT_MOST_EVERY, WITHOUT_SITE, Whom};
+use super::silent_sites::FIRST_QUESTION_AFTER;
 use super::*;
 use crate::options::Options;
 use crate::settings::Settings;
@@ -155,6 +156,47 @@ fn a_disputed_map_is_put_to_all_sites_at_once() {
     let disputed = RelayStatus { is_map_disputed: true, ..at_berlin() };
     let actions = connected(laptop()).on_event(MIN_INTERVAL, Event::Relay(disputed));
     assert!(matches!(actions[..], [Action::Ask(Question { whom: Whom::All, .. })]), "{actions:?}");
+}
+
+/// The relay's status of a machine that uses berlin, while the sites with these numbers are silent.
+fn with_silent_sites(numbers: &[u8]) -> Event {
+    let silent_sites = numbers.iter().map(|number| machine("site", *number, &[]).address()).collect();
+    Event::Relay(RelayStatus { silent_sites, ..at_berlin() })
+}
+
+#[test]
+fn a_machine_asks_for_the_address_of_a_silent_site_ever_more_seldom() {
+    let silence_begins = Duration::from_mins(1);
+    let mut core = connected(laptop());
+    core.on_event(silence_begins, with_silent_sites(&[7]));
+
+    for seconds in [5, 10, 20, 40, 80, 160, 320, 620, 920] {
+        let due = silence_begins + Duration::from_secs(seconds);
+        assert_eq!(core.deadline(), Some(due));
+        let actions = core.on_event(due, with_silent_sites(&[7]));
+        assert!(matches!(actions[..], [Action::Ask(Question { whom: Whom::Nearest(_), .. })]), "{actions:?}");
+        core.on_event(due, answered(Ok(answer(laptop()))));
+    }
+}
+
+#[test]
+fn a_further_silent_site_is_asked_for_soon() {
+    let mut core = connected(laptop());
+    core.on_event(START, with_silent_sites(&[7]));
+    core.on_event(MAX_INTERVAL, Event::Deadline);
+    core.on_event(MAX_INTERVAL, answered(Ok(answer(laptop()))));
+
+    let later = MAX_INTERVAL + Duration::from_mins(1);
+    core.on_event(later, with_silent_sites(&[7, 8]));
+    assert_eq!(core.deadline(), Some(later + FIRST_QUESTION_AFTER));
+}
+
+#[test]
+fn a_short_silence_of_a_site_costs_no_question() {
+    let mut core = connected(laptop());
+    assert!(core.on_event(Duration::from_secs(60), with_silent_sites(&[7])).is_empty());
+    assert!(core.on_event(Duration::from_secs(62), with_silent_sites(&[])).is_empty());
+    assert_eq!(core.deadline(), Some(MAX_INTERVAL));
 }
 
 #[test]

@@ -482,6 +482,7 @@ impl Core {
         RelayStatus {
             nearest: self.site_in_use(now),
             is_map_disputed: self.sites.is_map_disputed(now),
+            silent_sites: self.sites.silent(now),
             drops: self.drops.counts(now),
             tests: self.port_tests.news(now),
             ..RelayStatus::default()

@@ -114,6 +114,11 @@ impl Sites {
         self.others.get(&machine).is_some_and(|site| site.answers(now))
     }
 
+    /// The other sites that do not answer their probes.
+    pub fn silent(&self, now: Duration) -> Vec<Ipv4Addr> {
+        self.others.iter().filter(|(_, site)| !site.answers(now)).map(|(machine, _)| *machine).collect()
+    }
+
     pub fn next_probe_at(&self) -> Option<Duration> {
         self.others.values().map(|site| site.probes.due()).min()
     }

@@ -85,6 +85,19 @@ fn an_idle_machine_learns_of_a_new_site_without_a_probe_of_its_own() {
 }
 
 #[test]
+fn an_idle_machine_reports_a_silent_site_until_it_answers_again() {
+    let [mut berlin, mut paris, mut laptop] = [BERLIN, PARIS, LAPTOP].map(Agent::of);
+    run(&mut [&mut berlin, &mut paris, &mut laptop], Duration::from_secs(2));
+    assert!(laptop.core.status(laptop.now).silent_sites.is_empty());
+
+    run(&mut [&mut berlin, &mut laptop], Duration::from_secs(11));
+    assert_eq!(laptop.core.status(laptop.now).silent_sites, [PARIS]);
+
+    run(&mut [&mut berlin, &mut paris, &mut laptop], Duration::from_secs(2));
+    assert!(laptop.core.status(laptop.now).silent_sites.is_empty());
+}
+
+#[test]
 fn a_revoked_site_cannot_talk_a_dispute_away() {
     let [mut berlin, mut revoked, mut laptop] = [BERLIN, PARIS, LAPTOP].map(Agent::of);
     berlin.core.set_map(without_paris(BERLIN));
