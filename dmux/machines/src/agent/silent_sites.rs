@@ -1,12 +1,10 @@
 //! When a machine asks for the network's list because a site, a gateway's machine, is silent in its tunnel. Pure.
 //!
 //! The site may have a new address, which only the list has. It may also be off for weeks, and the machine's line may
-//! be metered, so each question waits for as long as the silence had lasted at the one before:
-//!
-//! ```text
-//!   silence begins ── 5 s ── 10 s ──── 20 s ──────── 40 s ── … until the routine questions are more frequent
-//! ```
+//! be metered. So the machine asks when the silence has lasted 5 s, 10 s, 20 s and so on, until the core's routine
+//! questions are the more frequent ones.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -16,31 +14,30 @@ pub(super) const FIRST_QUESTION_AFTER: Duration = Duration::from_secs(5);
 /// The sites that do not answer this machine's probes.
 #[derive(Debug, Default)]
 pub(super) struct SilentSites {
-    /// Their addresses inside the tunnels.
-    sites: Vec<Ipv4Addr>,
-    /// The time at which the last of them has fallen silent.
-    since: Duration,
+    /// The time at which each silence was noticed, by the site's address inside the tunnels.
+    since: BTreeMap<Ipv4Addr, Duration>,
 }
 
 impl SilentSites {
     /// Takes the sites that are silent now.
-    pub fn update(&mut self, now: Duration, sites: &[Ipv4Addr]) {
-        if sites.iter().any(|site| !self.sites.contains(site)) {
-            self.since = now;
+    pub fn update(&mut self, now: Duration, silent: &[Ipv4Addr]) {
+        self.since.retain(|site, _| silent.contains(site));
+        for site in silent {
+            self.since.entry(*site).or_insert(now);
         }
-        self.sites = sites.to_vec();
     }
 
-    /// The time of the next question, after the last one was answered at `last_answer`. `None` while all sites answer.
-    pub fn next_question(&self, last_answer: Duration) -> Option<Duration> {
-        if self.sites.is_empty() {
-            return None;
-        }
-        if last_answer < self.since {
-            return Some(self.since + FIRST_QUESTION_AFTER);
-        }
-
-        let silence = last_answer - self.since;
-        Some(last_answer + silence.max(FIRST_QUESTION_AFTER))
+    /// The time of the next question, if the last one has ended at `last_question`. `None` while all sites answer.
+    pub fn next_question(&self, last_question: Duration) -> Option<Duration> {
+        self.since.values().map(|since| next_question_about(*since, last_question)).min()
     }
+}
+
+fn next_question_about(silent_since: Duration, last_question: Duration) -> Duration {
+    if last_question < silent_since {
+        return silent_since + FIRST_QUESTION_AFTER;
+    }
+
+    let silence = last_question - silent_since;
+    last_question + silence.max(FIRST_QUESTION_AFTER)
 }

@@ -180,7 +180,7 @@ fn a_machine_asks_for_the_address_of_a_silent_site_ever_more_seldom() {
 }
 
 #[test]
-fn a_further_silent_site_is_asked_for_soon() {
+fn a_further_silent_site_is_asked_for_soon_and_only_while_it_is_silent() {
     let mut core = connected(laptop());
     core.on_event(START, with_silent_sites(&[7]));
     core.on_event(MAX_INTERVAL, Event::Deadline);
@@ -189,6 +189,9 @@ fn a_further_silent_site_is_asked_for_soon() {
     let later = MAX_INTERVAL + Duration::from_mins(1);
     core.on_event(later, with_silent_sites(&[7, 8]));
     assert_eq!(core.deadline(), Some(later + FIRST_QUESTION_AFTER));
+
+    core.on_event(later + MIN_INTERVAL, with_silent_sites(&[7]));
+    assert_eq!(core.deadline(), Some(2 * MAX_INTERVAL));
 }
 
 #[test]

@@ -21,7 +21,7 @@ use super::{Gateway, JoinError, Notice, RETRY, Server, Share, Stop};
 use crate::health::Condition;
 use crate::monitor::HealthReport;
 
-/// Age from which a lease is renewed early for a query of the status. It bounds the traffic that queries can cause.
+/// A renewal for a query of the status waits until the lease has this age. That bounds the traffic that queries cause.
 const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 
 /// What happens if a gateway refuses the first attempt to join.
@@ -113,9 +113,11 @@ impl<G: Gateway> Membership<G> {
         }
     }
 
-    /// A query of the status makes the renewal due early. Between the rare renewals of an idle lease, the gateway may
-    /// have moved or lost its members, and only a request finds that out. The agent, which asks before it visits the
-    /// group, would otherwise blame a firewall for the missing answer.
+    /// Waits until the renewal is due, or until the machine's agent queries the status.
+    ///
+    /// The agent does that before it tests the group as a client. A lease may last long, and a gateway that has
+    /// rebooted or moved meanwhile cannot reach this server before its next request. Without an early renewal, the
+    /// agent's tests would fail until then, and would blame a firewall.
     async fn wait_for_renewal(&mut self, lease: Duration) {
         // The gateway has just answered, which confirms the status for all earlier queries.
         self.queries.mark_unchanged();

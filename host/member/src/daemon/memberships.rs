@@ -80,7 +80,7 @@ impl Memberships {
         }
     }
 
-    /// The last status of each membership. Those with an old lease then renew it, so that the next query is up to date.
+    /// The last status of each membership. The query also makes each renew its lease early.
     pub fn query_statuses(&self) -> Vec<MembershipStatus> {
         self.queries.send_replace(());
         self.running.iter().map(|running| running.status.borrow().clone()).collect()
