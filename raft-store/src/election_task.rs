@@ -203,8 +203,8 @@ impl ElectionTask {
         }
     }
 
-    /// Waits until an election is due, until the leader's connection closes, or until the leader or the membership
-    /// changes. Waits for one tick at most, because only a late timer shows that this node got no CPU.
+    /// Waits until an election is due, until the leader's connection closes, or until openraft reports any change.
+    /// Waits for one tick at most, because only a late timer shows that this node got no CPU.
     async fn wait(&mut self, server: &mut WatchReceiverOf<TypeConfig, ServerMetrics>) -> ControlFlow<()> {
         let began = Instant::now();
         let wake = self.timer.due().clamp(began, began + self.patience.tick);

@@ -55,7 +55,9 @@ impl LogStore {
     /// The log of node `node`, which tells `ahead` of the entries that are not durable yet.
     ///
     /// A restarted leader may have lost entries that other members have, so it has to be elected again. Its vote counts
-    /// as a candidate's, because openraft would otherwise start that election at once, without a pre-vote.
+    /// as a candidate's, because openraft would otherwise start that election at once, without a pre-vote. Its option
+    /// `enable_leader_restore` would not do: its metrics would keep the stored vote, and the election task, which
+    /// compares the two, would never campaign.
     pub(crate) fn of_node(self, node: NodeId, ahead: Arc<UnsyncedAppends>) -> Self {
         if let Some(vote) = self.bounds().vote.as_mut().filter(|vote| vote.leader_id.node_id == node) {
             vote.committed = false;

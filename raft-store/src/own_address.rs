@@ -21,13 +21,19 @@ const CHANGE_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) async fn keep_reachable(raft: Raft, remote: Remote, members: Members, advertise: &str) {
     let me = remote.peers.me().node_id;
     let mut attempts = RetryBackoff::begin();
+    // During an attempt the leader calls the new address, also if it then gives up. After that, its calls no longer
+    // prove that the recorded address works.
+    let mut has_failed_attempt = false;
+
     for attempt in 0_usize.. {
         sleep(PAUSE).await;
         let seen = raft.server_metrics().borrow_watched().clone();
         let Some(recorded) = seen.membership_config.membership().get_node(&me) else { continue };
-        if recorded.addr == advertise || remote.peers.contacts().has_heard_leader() {
+        let is_reached = remote.peers.contacts().has_heard_leader() && !has_failed_attempt;
+        if recorded.addr == advertise || is_reached {
             return;
         }
+
         let others: Vec<_> = seen.membership_config.nodes().filter(|(id, _)| **id != me).collect();
         let (addr, outcome) = if seen.state == ServerState::Leader {
             // Behind a NAT, only the other members can tell whether the recorded address works.
@@ -39,6 +45,8 @@ pub(crate) async fn keep_reachable(raft: Raft, remote: Remote, members: Members,
             let Some((id, other)) = others.get(attempt % others.len().max(1)) else { continue };
             let addr = address_for_peer(&other.addr, advertise).await.unwrap_or_else(|_| recorded.addr.clone());
             if addr == recorded.addr {
+                // The failed attempt has taken effect after all.
+                has_failed_attempt = false;
                 continue;
             }
             let mut reply = remote.set_address(**id, &other.addr, &addr, CHANGE_WITHIN).await;
@@ -47,6 +55,8 @@ pub(crate) async fn keep_reachable(raft: Raft, remote: Remote, members: Members,
             }
             (addr, reply)
         };
+
+        has_failed_attempt = !matches!(outcome, Ok(Some(Outcome::Changed(_) | Outcome::Refused(_))));
         let why = match outcome {
             Ok(Some(Outcome::Changed(_))) if seen.state == ServerState::Leader => return,
             // The leader also agrees if this node's id answers at the recorded address. Only its calls prove that this

@@ -236,8 +236,8 @@ impl RaftService for Service {
         memory.admit_leader(vote)?;
 
         // openraft's endless lease refuses every candidate, unless the request claims a hand-over and names this node's
-        // vote. So each request makes that claim, and only the candidate's pre-vote protects a live leader. If this node's
-        // vote changes between the two calls, it has a new leader, and the candidate is refused.
+        // vote. So each request makes that claim, and only the candidate's pre-vote protects a live leader. If this node
+        // gets a new leader between the two calls, the claim is outdated, and the candidate is refused.
         let followed = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(raft_failed)?;
         let rpc = VoteRequest { vote, last_log_id, leadership_transfer_from: Some(followed) };
         let reply = self.raft.vote(rpc).await.map_err(raft_failed)?;

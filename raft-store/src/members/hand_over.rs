@@ -1,6 +1,7 @@
 //! The hand-over of the leadership (section 3.10 of Ongaro's dissertation).
 //!
-//! openraft's own hand-over is not used, because members of release 0.1.2 and earlier could not take part in it.
+//! openraft's own hand-over is not used, because members of release 0.1.2 and earlier could not take part in it. A
+//! removed leader still tries it, and steps down when the transport has refused the call.
 
 use std::time::Duration;
 

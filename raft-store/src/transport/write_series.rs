@@ -90,7 +90,7 @@ mod tests {
     async fn the_last_commit_of_a_series_is_sent_and_ends_the_waiting() {
         let mut series = after_gaps(MIN_SHORT_GAPS, MAX_GAP).await;
         assert!(!series.continues(pending::<()>()).await);
-        assert!(!series.continues(ready(())).await, "a heartbeat does not wait");
+        assert!(!series.continues(ready(())).await, "a further commit does not wait");
     }
 
     #[tokio::test(start_paused = true)]

@@ -377,28 +377,53 @@ fn a_follower_whose_disk_hangs_does_not_count_for_the_majority() {
     });
 }
 
+/// Two voters, of which node 2 has just been elected. Node 1 has voted, has lost power before it got the new leader's
+/// first entry, and now starts at another address, which is returned.
+async fn new_leader_with_a_moved_voter() -> (Cluster, SocketAddr) {
+    let mut cluster = Cluster::led_by_node_1(2).await;
+    let old = cluster.nodes[&1].clone();
+    let last_log = cluster.nodes[&2].status().last_log;
+    tokio::spawn(async move { old.hand_over_leadership(Some(2), FAILOVER).await });
+    cluster.nodes[&2].wait_for(MINUTE, |status| status.last_log > last_log).await.unwrap();
+
+    let disk = cluster.disks[&1].after_crash().into_iter().next().unwrap();
+    cluster.set_sync_time([1], MINUTE * 60);
+    cluster.environment.lock().vacated.insert(address(1));
+    sleep(FAILOVER).await;
+
+    let moved = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 2), 1));
+    cluster.set_sync_time([1], FAST_SYNC);
+    cluster.open(moved, disk, Start::Existing).await;
+    (cluster, moved)
+}
+
+async fn assert_commits_with_node_1_at(leader: &Store<Counter>, addr: SocketAddr) {
+    let recorded = leader.wait_for(MINUTE, |status| status.voters[&1].addr == addr.to_string()).await;
+    assert!(recorded.is_some(), "{:?}", leader.status());
+    leader.propose(1, MINUTE).await.unwrap();
+}
+
 #[test]
 fn a_new_leader_commits_its_first_entry_with_a_voter_that_has_moved() {
     with_seeds(|| async {
-        let mut cluster = Cluster::led_by_node_1(2).await;
-        let (old, new) = (cluster.nodes[&1].clone(), cluster.nodes[&2].clone());
-        let last_log = new.status().last_log;
-        tokio::spawn(async move { old.hand_over_leadership(Some(2), FAILOVER).await });
-        new.wait_for(MINUTE, |status| status.last_log > last_log).await.unwrap();
-
-        // Node 1 has voted, and loses power before it has the new leader's first entry.
-        let disk = cluster.disks[&1].after_crash().into_iter().next().unwrap();
-        cluster.set_sync_time([1], MINUTE * 60);
-        cluster.environment.lock().vacated.insert(address(1));
-        sleep(FAILOVER).await;
-
-        let moved = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 2), 1));
-        cluster.set_sync_time([1], FAST_SYNC);
-        cluster.open(moved, disk, Start::Existing).await;
-        let recorded = new.wait_for(MINUTE, |status| status.voters[&1].addr == moved.to_string()).await;
-        assert!(recorded.is_some(), "{:?}", new.status());
-        new.propose(1, MINUTE).await.unwrap();
+        let (cluster, moved) = new_leader_with_a_moved_voter().await;
+        assert_commits_with_node_1_at(&cluster.nodes[&2], moved).await;
     });
+}
+
+#[test]
+fn a_moved_voter_reports_its_address_again_if_it_was_too_slow_for_the_first_attempt() {
+    // With some of these times, the voter answers the leader only after the 10 s that a change of address may take.
+    for sync_seconds in 4..=12 {
+        with_seeds(move || async move {
+            let (cluster, moved) = new_leader_with_a_moved_voter().await;
+            cluster.set_sync_time([1], Duration::from_secs(sync_seconds));
+            sleep(Duration::from_secs(15)).await;
+
+            cluster.set_sync_time([1], FAST_SYNC);
+            assert_commits_with_node_1_at(&cluster.nodes[&2], moved).await;
+        });
+    }
 }
 
 #[test]
