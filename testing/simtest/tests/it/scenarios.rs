@@ -17,7 +17,7 @@ use dmux_simtest::{
 const SEEDS: u64 = 10;
 
 fn each<F: Future<Output = Result<(), Failure>> + 'static>(story: fn(u64) -> F) {
-    each_of(common::first(SEEDS), story);
+    each_of(common::seeds(common::first(SEEDS)), story);
 }
 
 fn each_of<F: Future<Output = Result<(), Failure>> + 'static>(seeds: Range<u64>, story: fn(u64) -> F) {
