@@ -6,14 +6,22 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "compat"
+# The compiler's error code for a crate that it cannot find.
+MISSING_DEPENDENCY = "E0463"
 
-# The metadata file of each compiled library, by the name of its crate.
-Libraries = dict[str, Path]
+
+@dataclass(frozen=True)
+class Libraries:
+    # The metadata file of each compiled library, by the name of its crate.
+    files: dict[str, Path]
+    # Where the compiler finds their dependencies. Cargo gives each crate a folder of its own.
+    folders: set[Path]
 
 
 class ToolError(Exception):
@@ -69,15 +77,17 @@ def document(workspace: Path) -> list[Any]:
 def compile_libraries(workspace: Path) -> Libraries:
     """Checks the libraries of a workspace. Returns them and their dependencies, each in its newest version."""
     found = []
+    folders: set[Path] = set()
     for line in cargo(workspace, "check", "--message-format=json-render-diagnostics").splitlines():
         message = json.loads(line)
         files = message.get("filenames", [])
+        folders.update(Path(file).parent for file in files)
         # Dependencies of build scripts also have an .rlib, and are other crates to the compiler.
         if len(files) == 1 and files[0].endswith(".rmeta"):
             version = re.split("[#@]", message["package_id"])[-1]
             numbers = [int(number) for number in re.findall(r"\d+", version)]
             found.append((numbers, message["target"]["name"], Path(files[0])))
-    return {name: file for _, name, file in sorted(found)}
+    return Libraries({name: file for _, name, file in sorted(found)}, folders)
 
 
 def rejected(snippets: Iterable[str], libraries: Libraries) -> dict[str, str]:
@@ -96,14 +106,17 @@ def compile_program(snippets: list[str], libraries: Libraries) -> dict[str, str]
     program.write_text("".join(f"mod m{number} {{ {snippet} }}\n" for number, snippet in enumerate(snippets)))
     command = [os.environ.get("RUSTC", "rustc"), str(program), f"--out-dir={CACHE}", "--crate-type=lib"]
     command += ["--edition=2024", "--emit=metadata", "--cap-lints=allow", "--error-format=json"]
-    command += [f"--extern={name}={file}" for name, file in libraries.items()]
-    command += [f"-Ldependency={folder}" for folder in {file.parent for file in libraries.values()}]
+    command += [f"--extern={name}={file}" for name, file in libraries.files.items()]
+    command += [f"-Ldependency={folder}" for folder in sorted(libraries.folders)]
     result = subprocess.run(command, cwd=ROOT, stderr=subprocess.PIPE, text=True, check=False)
     errors: dict[str, str] = {}
     for line in result.stderr.splitlines():
         message = json.loads(line) if line.startswith("{") else {}
         if message.get("level") != "error":
             continue
+        # Every use of that crate would fail, and would count as one that cannot be checked.
+        if (message.get("code") or {}).get("code") == MISSING_DEPENDENCY:
+            raise ToolError(f"rustc cannot load a library for {program}: {message['message']}")
         for span in message["spans"]:
             if span["is_primary"] and span["file_name"] == str(program):
                 errors.setdefault(snippets[span["line_start"] - 1], message["message"])
