@@ -226,8 +226,12 @@ async fn meters_counters_and_arbitration_of_bmv2() {
     let drops = first.read_counter(counters::DROPS.id, None).await.unwrap();
     assert_eq!(drops.len() as u64, counters::DROPS.size);
 
-    // BMv2 cannot reconcile a program with indirect meters. `set_pipeline` has to complete the failed attempt first.
-    assert_eq!(first.set_pipeline(program(), Commit::Reconcile).await.unwrap(), Committed::Replaced);
+    // Older versions of BMv2, such as 1.15.5, cannot reconcile a program with indirect meters. `set_pipeline` then has
+    // to complete the failed attempt, and to report that the state is lost.
+    let committed = first.set_pipeline(program(), Commit::Reconcile).await.unwrap();
+    let read = first.read_meter(meters::PUNT_METER.id, Some(PuntReason::Arp.code().into())).await.unwrap();
+    let has_kept_meter = read.first().is_some_and(|meter| meter.config == Some(config));
+    assert_eq!(committed, if has_kept_meter { Committed::Reconciled } else { Committed::Replaced });
     assert!(read_all(&first).await.is_empty());
 
     let mut watch = first.watch_arbitration();

@@ -1,5 +1,7 @@
 //! What docs/guide/bmv2.md says about each kind of switch.
 
+use std::process::Command;
+
 use dmux_lab::SwitchKind;
 use dmux_wire::{ProtocolId, ProviderId};
 
@@ -44,8 +46,20 @@ fn check_column(kind: SwitchKind, column: usize) {
             "link states and counters in `dmux get ports`" => get(&api, "ports")[0]["link"] == "up",
             other => panic!("try this feature here: {other}"),
         };
-        assert_eq!(works, row[column].starts_with("yes"), "{row:?}");
+        assert_eq!(works, is_promised(row[column]), "{row:?}");
     }
+}
+
+/// Whether a cell of the table says yes. One that names a version is about the BMv2 on PATH.
+fn is_promised(cell: &str) -> bool {
+    let Some(first_version) = cell.strip_prefix("from version ") else { return cell.starts_with("yes") };
+    let installed = dmux_lab::outcome(Command::new("simple_switch_grpc").arg("--version")).unwrap().text;
+    version_in(&installed) >= version_in(first_version)
+}
+
+/// The three numbers at the start of a text such as `1.15.9-1a2b3c4d`.
+fn version_in(text: &str) -> Vec<u32> {
+    text.split(|c: char| !c.is_ascii_digit()).take(3).map(|number| number.parse().unwrap()).collect()
 }
 
 #[test]
