@@ -84,6 +84,9 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand, ValueEnum};
+// It only selects the features of libraries, so Cargo would call it unused.
+#[cfg(test)]
+use dmux_workspace_hack as _;
 
 use crate::gateway::Pipeline;
 use crate::page::{Chapter, Run};
