@@ -140,7 +140,8 @@ fn a_router_keeps_its_clients_when_its_controller_returns() {
     let router = gateway.router(2, host_address(2));
     router_is_registered(&gateway);
     let registrations = || router.log().matches(" registered ").count();
-    assert_eq!(registrations(), 1);
+    // The controller lists the router before its answer has arrived there.
+    wait("the router has logged its registration", || (registrations() == 1).then_some(()));
     gateway.controller.kill();
     // Long enough for the router's retry interval to exceed the lifetime of a registration (1 s).
     std::thread::sleep(Duration::from_secs(8));
