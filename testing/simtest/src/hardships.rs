@@ -4,14 +4,11 @@
 //! Each of the three sites has a router, which is registered at its gateway, and a server, which is a member of an
 //! anycast group there. Both stay so only by regular keepalives. Through all hardships, each router must stay
 //! registered, and each server must stay in its site's switch. Router `n` is at site `n`.
-//!
-//! A sudden delay may make a server suspect, and its UDP flows then move to others. It stays a member, and has to take
-//! flows again soon after the hardship.
 
 use std::time::Duration;
 
 use dmux_controller::model::{Command, Group, GroupPolicy, Transport};
-use dmux_tables::internal::{AnyEntry, GroupBucketAction};
+use dmux_tables::internal::AnyEntry;
 
 use crate::faults::Fault;
 use crate::net::DatagramFaults;
@@ -112,11 +109,6 @@ async fn endure(run: &mut Run, hardship: &Hardship) -> Result<(), String> {
             return Err(format!("{RECOVERY:?} after its end, router {router} is only in the switches of {sites:?}"));
         }
     }
-    for site in 0..SITES {
-        if !takes_flows(run, site) {
-            return Err(format!("{RECOVERY:?} after its end, the server of site {site} takes no flows"));
-        }
-    }
     Ok(())
 }
 
@@ -141,24 +133,10 @@ fn check_router(run: &Run, site: Site) -> Result<(), String> {
 }
 
 fn check_member(run: &Run, site: Site) -> Result<(), String> {
-    if !takes_flows(run, site) && !is_recorded(run, site) {
+    let server = *address(FIRST_SERVER + site).ip();
+    let is_of_server = |entry: &AnyEntry| matches!(entry, AnyEntry::Member(key, _) if key.dst == server);
+    if !run.world.switch(site).entries().any(is_of_server) {
         return Err(format!("the server of site {site} is no member"));
     }
     Ok(())
-}
-
-/// Whether a site's switch passes flows to its server.
-fn takes_flows(run: &Run, site: Site) -> bool {
-    let server = *address(FIRST_SERVER + site).ip();
-    let is_of_server = |entry: &AnyEntry| matches!(entry, AnyEntry::Member(key, _) if key.dst == server);
-    run.world.switch(site).entries().any(is_of_server)
-}
-
-/// Whether a site's switch has the entry in which the controller keeps the state of a member without flows.
-fn is_recorded(run: &Run, site: Site) -> bool {
-    let server = *address(FIRST_SERVER + site).ip();
-    run.world.switch(site).entries().any(|entry| match entry {
-        AnyEntry::GroupBucket(_, GroupBucketAction::ToMemberBy { dst, .. }) => *dst == server,
-        _ => false,
-    })
 }
