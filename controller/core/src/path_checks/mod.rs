@@ -148,7 +148,8 @@ struct Target {
     nonce: u32,
     /// The recent nonces without an answer, each with the time of its first use.
     unanswered: Attempts<Purpose>,
-    /// Start of the last series.
+    /// Start of the last series. One that is repeated for lack of a self-test keeps its start, because the checks
+    /// before the repetition may still be answered.
     series_start: Duration,
     response_time: ResponseTime,
     /// It has answered a check at some time, so it supports them.
@@ -350,13 +351,14 @@ impl<K: Ord + Copy> PathChecks<K> {
         true
     }
 
-    /// Handles an answer without a nonce. It may belong to the first check of the last series.
+    /// Handles an answer without a nonce. It is taken for the answer to the first check of the last series, because a
+    /// round trip that is measured too short would make a slow target fail.
     pub fn on_unnumbered_answer(&mut self, now: Duration, key: K) {
         let Some(target) = self.targets.get_mut(&key) else { return };
         let waited = now.saturating_sub(target.series_start);
         let is_rtt_confirmed = match target.state {
             State::Up | State::Checking { sent: 0, .. } => return,
-            State::Down { .. } if waited > MAX_UNNUMBERED_WAIT => false,
+            _ if waited > MAX_UNNUMBERED_WAIT => false,
             State::Checking { .. } | State::SelfTest { .. } | State::Down { .. } => {
                 target.record_round_trip(now, waited)
             }
@@ -486,8 +488,11 @@ impl<K: Ord + Copy> PathChecks<K> {
         let pause = target.check_interval(now, cause);
         if sent == 0 {
             target.advance_nonce(now, Purpose::Series);
-            target.series_start = now;
             target.next_series = now + SERIES_INTERVAL;
+            let is_repetition = matches!(target.state, State::SelfTest { .. });
+            if !is_repetition {
+                target.series_start = now;
+            }
         }
 
         // One self-test follows the second check, and another one precedes the verdict.

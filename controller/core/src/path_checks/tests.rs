@@ -92,6 +92,48 @@ fn one_late_answer_delays_failovers_for_less_than_a_minute() {
     assert!(rig.time_to_fail(Suspicion::Silence) < PATIENCE + 4 * JITTER);
 }
 
+const SUSPECTED_AT: Duration = Duration::from_secs(1);
+
+/// A target that has answered one check without a nonce after 2 ms. Its next series begins at [`SUSPECTED_AT`].
+fn suspected_target_without_nonces() -> PathChecks<u32> {
+    let policy = CheckPolicy { routine_spacing: ms(10), routine: ms(2_000), must_answer: true };
+    let mut checks = PathChecks::new(policy, 7);
+    checks.add(Duration::ZERO, 0);
+    checks.tick(Duration::ZERO);
+    checks.on_unnumbered_answer(ms(2), 0);
+    checks.suspect(SUSPECTED_AT, 0, Suspicion::Silence);
+    checks
+}
+
+/// The target's margin after an answer that comes `wait` after the suspicion, while no self-test returns.
+fn margin_after_an_unnumbered_answer(wait: Duration) -> Duration {
+    let mut checks = suspected_target_without_nonces();
+    let answered_at = SUSPECTED_AT + wait;
+
+    let mut now = SUSPECTED_AT;
+    while now < answered_at {
+        checks.tick(now);
+        now += ms(1);
+    }
+
+    checks.on_unnumbered_answer(answered_at, 0);
+    assert_eq!(checks.targets[&0].state, State::Up);
+    checks.targets[&0].response_time.margin(answered_at)
+}
+
+#[test]
+fn an_answer_without_a_nonce_is_timed_from_the_first_check_although_the_series_was_repeated() {
+    for round_trip in [ms(700), ms(2_000)] {
+        let margin = margin_after_an_unnumbered_answer(round_trip);
+        assert!(margin > round_trip, "{margin:?} after {round_trip:?}");
+    }
+}
+
+#[test]
+fn an_answer_without_a_nonce_after_a_long_stall_does_not_widen_the_margin() {
+    assert!(margin_after_an_unnumbered_answer(MAX_UNNUMBERED_WAIT + ms(100)) <= MARGIN);
+}
+
 #[test]
 fn a_target_whose_path_becomes_slow_fails_once_and_returns_with_its_late_answer() {
     for round_trip in [ms(700), ms(2_000)] {
