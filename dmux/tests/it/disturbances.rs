@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dmux_tiers::size;
 use dmux_wire::splitmix;
@@ -217,6 +217,40 @@ fn connections_survive_a_break_between_gateways_and_restarts_of_their_own_gatewa
         lab.disturb(Disturbance::CutSite, 1, SHORT);
         lab.disturb(Disturbance::KillSwitch, 3, Duration::ZERO);
         lab.disturb(Disturbance::StopGateway, 3, Duration::ZERO);
+    });
+}
+
+/// g3 keeps flows to g1 only. It attracts the client again at once, and has to find the other connections at g2.
+#[test]
+#[ignore = "check"]
+fn a_gateway_that_returns_finds_the_connections_that_began_without_it() {
+    let _processors = reserve_processors();
+    inside(|| {
+        let mut lab = Lab::start(60);
+        lab.through_group.retain(|connection| connection.server == b'1');
+        assert!(!lab.through_group.is_empty());
+
+        // The switch ends first, so that the controller withdraws its route. That of IPv6 is static.
+        lab.begin(Disturbance::StopSwitch, 3);
+        lab.sites.until_routes(&[1, 2]);
+        lab.begin(Disturbance::KillController, 3);
+        ip("route replace 2001:db8::/48 via 2001:db8:1::1");
+
+        for to in [GROUP, GROUP_OVER_IPV6] {
+            let to_s2 = || lab.open(to.to_owned(), 1).ok()?.pop().filter(|new| new.server == b'2');
+            let connection = wait("a connection reaches s2", to_s2);
+            lab.through_group.push(connection);
+        }
+
+        lab.end(Disturbance::StopGateway, 3);
+        lab.sites.until_routes(&ALL);
+        ip("route replace 2001:db8::/48 via 2001:db8:3::1");
+
+        let returned_at = Instant::now();
+        while returned_at.elapsed() < SHORT {
+            lab.direct.iter().chain(&lab.through_group).for_each(Connection::ask);
+            lab.assert_answers("the return of g3");
+        }
     });
 }
 

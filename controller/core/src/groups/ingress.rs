@@ -36,6 +36,8 @@ pub struct IngressProxy {
     reports: BTreeMap<GatewayId, ProxyReport>,
     /// The groups that the switch had when this controller started, with the gateways of their flows.
     adopted: BTreeMap<GroupAddress, MembersByGateway>,
+    /// The switch has lost its tables, so `adopted` lacks the gateways to which none of its flows leads.
+    is_adopted_incomplete: bool,
     /// Gateways whose switches answer no probes. Nobody reports counts to such a gateway, so if its controller still
     /// answers, its collection may be outdated.
     unreachable: BTreeSet<GatewayId>,
@@ -132,6 +134,11 @@ impl IngressProxy {
         }
     }
 
+    /// Notes that the adopted locations are only those of the flows that a restarted switch has kept.
+    pub(super) fn mark_adopted_incomplete(&mut self) {
+        self.is_adopted_incomplete = true;
+    }
+
     /// The other gateways with members of a group. The group's rendezvous proxies are chosen from `gateways`.
     ///
     /// The last argument is about this gateway: its id, the locations that it has as a rendezvous proxy, and whether it
@@ -166,10 +173,12 @@ impl IngressProxy {
 
         if let Some(adopted) = self.adopted.get(&group) {
             // The rendezvous proxies also list gateways that have failed, which the first probes have yet to detect. So
-            // at first only the gateways that the switch already uses count.
-            if !has_started_up {
+            // at first only the gateways that the switch already uses count. That needs a complete list of them: the
+            // switch does not search for unknown connections at a gateway that is left out, and they would be reset.
+            if !has_started_up && !self.is_adopted_incomplete {
                 locations.retain(|gateway, _| adopted.contains_key(gateway));
             }
+
             // An adopted location stays until a report can replace it. A gateway whose controller is away still serves,
             // but cannot report that.
             let has_proxy_ever_answered = proxies.iter().any(|proxy| self.reports.contains_key(proxy));
@@ -239,5 +248,23 @@ mod tests {
         assert_eq!(at(&proxy, false), nothing);
         proxy.retain(|gateway| gateway != first);
         assert_eq!(proxy.take_changes(), [web].into());
+    }
+
+    #[test]
+    fn during_the_start_only_a_complete_list_of_adopted_gateways_excludes_others() {
+        let web: GroupAddress = "198.51.100.20:80/tcp".parse().unwrap();
+        let [adopted, other] = [GatewayId(2), GatewayId(3)];
+        let both: MembersByGateway = [(adopted, members(1)), (other, members(1))].into();
+        let has_started_up = false;
+        let at = |proxy: &IngressProxy| proxy.at(web, [HERE, adopted, other], (HERE, NOWHERE, has_started_up));
+
+        let mut proxy = IngressProxy::default();
+        proxy.adopted.insert(web, [(adopted, members(1))].into());
+        let report = MembershipDelta { era: 5, seen: 1, all: true, groups: vec![(web, both.clone())] };
+        proxy.handle_changes(adopted, Some(report));
+        assert_eq!(at(&proxy), [(adopted, members(1))].into());
+
+        proxy.mark_adopted_incomplete();
+        assert_eq!(at(&proxy), both);
     }
 }

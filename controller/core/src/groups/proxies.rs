@@ -175,6 +175,12 @@ impl Proxies {
         self.is_restored = true;
     }
 
+    /// Notes that the adopted entries name only the gateways of the flows that a restarted switch has kept.
+    #[doc(hidden)]
+    pub fn mark_adopted_incomplete(&mut self) {
+        self.ingress.mark_adopted_incomplete();
+    }
+
     /// The groups with changed locations since the last call, and these locations.
     pub fn take_changes(&mut self, now: Duration) -> BTreeMap<GroupAddress, MembersByGateway> {
         if !self.has_started_up && now >= self.startup_end {

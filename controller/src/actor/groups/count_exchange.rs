@@ -210,6 +210,12 @@ impl CountExchange {
         self.is_dirty = true;
     }
 
+    /// Adopts the gateways of the flows that a restarted switch has kept. Further gateways may have members.
+    pub fn adopt_from_flows(&mut self, cx: &Context, gateways: &[AnyEntry]) {
+        self.adopt(cx, gateways.iter());
+        self.proxies.mark_adopted_incomplete();
+    }
+
     /// Whether all other gateways have reported their members, or have failed to.
     pub fn has_heard_all(&self, now: Duration) -> bool {
         if !self.is_enabled {

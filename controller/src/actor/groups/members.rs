@@ -194,7 +194,7 @@ impl AnycastGroups {
         self.adopt(listening, kept.members.iter());
         // The members' machines may have lost their grants meanwhile.
         cx.known_state.read(|model| self.follow_grants(model));
-        count_exchange.adopt(cx, kept.gateways.iter());
+        count_exchange.adopt_from_flows(cx, &kept.gateways);
     }
 
     /// Plans the changes that are due. Returns the time of the next call.
