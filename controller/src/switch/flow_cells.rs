@@ -65,8 +65,8 @@ pub(crate) enum ReadError {
 }
 
 impl ReadError {
-    /// Whether the next read will fail, too: the switch cannot show its flows, as BMv2 cannot. A switch that was
-    /// stalled or has restarted can.
+    /// Whether the next read will fail, too: the switch cannot show its flows, as BMv2 before 1.15.9 cannot. A
+    /// switch that was stalled or has restarted can.
     pub(crate) fn is_lasting(&self) -> bool {
         match self {
             Self::Session(error) => error.code().is_some_and(|code| code != Code::Unavailable),

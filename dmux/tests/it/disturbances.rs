@@ -227,10 +227,11 @@ fn a_gateway_that_returns_finds_the_connections_that_began_without_it() {
     let _processors = reserve_processors();
     inside(|| {
         let mut lab = Lab::start(60);
+        // Closes the connections to the other servers, so that g3 keeps no flow to g2.
         lab.through_group.retain(|connection| connection.server == b'1');
         assert!(!lab.through_group.is_empty());
 
-        // The switch ends first, so that the controller withdraws its route. That of IPv6 is static.
+        // The switch ends first, so that the controller withdraws its route. The IPv6 route is moved by hand.
         lab.begin(Disturbance::StopSwitch, 3);
         lab.sites.until_routes(&[1, 2]);
         lab.begin(Disturbance::KillController, 3);

@@ -34,9 +34,9 @@ struct ProxyReport {
 pub struct IngressProxy {
     /// What each other gateway has answered so far. A gateway that has never answered has no entry.
     reports: BTreeMap<GatewayId, ProxyReport>,
-    /// The groups that the switch had when this controller started, with the gateways of their flows.
+    /// The locations that the switch had when this controller started.
     adopted: BTreeMap<GroupAddress, MembersByGateway>,
-    /// The switch has lost its tables, so `adopted` lacks the gateways to which none of its flows leads.
+    /// The switch had lost its tables, so `adopted` comes from its flows. It lacks the gateways to which none leads.
     is_adopted_incomplete: bool,
     /// Gateways whose switches answer no probes. Nobody reports counts to such a gateway, so if its controller still
     /// answers, its collection may be outdated.
@@ -173,8 +173,8 @@ impl IngressProxy {
 
         if let Some(adopted) = self.adopted.get(&group) {
             // The rendezvous proxies also list gateways that have failed, which the first probes have yet to detect. So
-            // at first only the gateways that the switch already uses count. That needs a complete list of them: the
-            // switch does not search for unknown connections at a gateway that is left out, and they would be reset.
+            // at first only the gateways that the switch already uses count. Without a complete list of those, a failed
+            // gateway does less harm than a missing one, whose connections the switch would not find and would reset.
             if !has_started_up && !self.is_adopted_incomplete {
                 locations.retain(|gateway, _| adopted.contains_key(gateway));
             }

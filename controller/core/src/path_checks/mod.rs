@@ -148,8 +148,8 @@ struct Target {
     nonce: u32,
     /// The recent nonces without an answer, each with the time of its first use.
     unanswered: Attempts<Purpose>,
-    /// Start of the last series. One that is repeated for lack of a self-test keeps its start, because the checks
-    /// before the repetition may still be answered.
+    /// Start of the last series. A series is repeated when its self-test does not return in time. That keeps this
+    /// start, because the checks before the repetition may still be answered.
     series_start: Duration,
     response_time: ResponseTime,
     /// It has answered a check at some time, so it supports them.
@@ -351,8 +351,8 @@ impl<K: Ord + Copy> PathChecks<K> {
         true
     }
 
-    /// Handles an answer without a nonce. It is taken for the answer to the first check of the last series, because a
-    /// round trip that is measured too short would make a slow target fail.
+    /// Handles an answer without a nonce. It is timed from the start of the last series, because a round trip that is
+    /// measured too short would make a slow target fail. The price: lost checks, too, widen the margin for a while.
     pub fn on_unnumbered_answer(&mut self, now: Duration, key: K) {
         let Some(target) = self.targets.get_mut(&key) else { return };
         let waited = now.saturating_sub(target.series_start);
@@ -467,7 +467,7 @@ impl<K: Ord + Copy> PathChecks<K> {
     fn step(&mut self, now: Duration, key: K, self_test: &mut Option<u32>) -> Option<u32> {
         let target = self.targets.get_mut(&key)?;
         let (cause, sent) = match target.state {
-            // A routine check, or a self-test that has timed out, begins a new series.
+            // A routine check begins a series, and a self-test that has timed out repeats one.
             State::Up | State::SelfTest { .. } => (Suspicion::Silence, 0),
             State::Checking { cause, sent } => (cause, sent),
             state @ State::Down { .. } => {

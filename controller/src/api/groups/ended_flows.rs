@@ -99,7 +99,7 @@ impl EndedFlowsTask {
             }
             match self.sweep(&session, departures.clock).await {
                 Ok(()) => departures_swept = departures_at_last_poll,
-                // A switch whose registers can never be read, such as BMv2, frees the cells only when they expire.
+                // A switch whose registers can never be read, such as an old BMv2, frees the cells only when they expire.
                 Err(SweepError::Read(why)) if why.is_lasting() => departures_swept = departures_at_last_poll,
                 Err(why) => tracing::debug!(%why, "the flows of members that have left are not ended yet"),
             }

@@ -116,7 +116,7 @@ impl FlowCensusTask {
         let Some(session) = session else { return };
         let kept = match flow_cells::read_all(&session).await {
             Ok(kept) => kept,
-            // A switch that cannot show its flows, such as BMv2, keeps none either.
+            // A switch that cannot show its flows, such as an old BMv2, keeps none either.
             Err(why) if why.is_lasting() => UsedCells::default(),
             Err(why) => return tracing::warn!(%why, "the flows that the switch has kept cannot be read"),
         };
