@@ -271,6 +271,34 @@ fn at_most_one_member_of_a_union_is_valid() {
     assert_eq!(union(vec![valid]).run(&[9, 0xaa]), [0, 0xaa]);
 }
 
+#[test]
+fn a_member_that_becomes_invalid_makes_its_whole_union_invalid() {
+    let short = json!({"type": "header", "value": "u.short"});
+    let remove = json!({"op": "remove_header", "parameters": [short]});
+    let assign_itself = json!({"op": "assign_header", "parameters": [short, short]});
+    let with_long = [2, 0xaa, 0xbb, 0xcc];
+    assert_eq!(union(vec![remove]).run(&with_long), [2, 0xcc]);
+    assert_eq!(union(vec![assign_itself.clone()]).run(&with_long), [2, 0xcc]);
+    assert_eq!(union(vec![assign_itself]).run(&[1, 0xaa, 0xbb]), [1, 0xaa, 0xbb]);
+
+    let whole = json!({"type": "header_union", "value": "u"});
+    let assign_union = json!({"op": "assign_union", "parameters": [whole, whole]});
+    assert_eq!(union(vec![assign_union]).run(&with_long), with_long);
+}
+
+#[test]
+fn a_union_that_is_selected_at_run_time_becomes_invalid_as_a_whole() {
+    // The union is the only element of a stack, and the kind less 2 is its index.
+    let stack = json!({"type": "header_union_stack", "value": "s"});
+    let element = op("dereference_union_stack", stack, op("-", field("kind", "x"), hex(2)));
+    let short = op("access_union_header", element, json!(0));
+    let mut source = union(vec![json!({"op": "remove_header", "parameters": [short]})]);
+    source.rest["header_union_stacks"] =
+        json!([{"name": "s", "id": 0, "union_type": "u_t", "size": 1, "header_union_ids": [0]}]);
+
+    assert_eq!(source.run(&[2, 0xaa, 0xbb, 0xcc]), [2, 0xcc]);
+}
+
 /// A header with a length in bytes, then one with two bits, a varbit of that length (at most 6 bytes) and six bits.
 fn varbit(primitives: Vec<Value>, rest: Value) -> Source {
     let fields = json!([["head", 2, false], ["body", "*"], ["tail", 6, false]]);

@@ -29,16 +29,25 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Generates `header.setInvalid()`.
+    /// Generates `header.setInvalid()`. For a member of a union, P4 makes all members invalid.
     pub(super) fn gen_remove_header(&mut self, primitive: &Primitive<'_>, header: &Value) -> Result<(), LoadError> {
-        match self.scope_of(primitive).header(header, 0)? {
+        let scope = self.scope_of(primitive);
+        let header = scope.header(header, 0)?;
+        let others = scope.other_union_members(&header);
+
+        self.gen_set_invalid(header)?;
+        others.into_iter().try_for_each(|other| self.gen_set_invalid(other))
+    }
+
+    fn gen_set_invalid(&mut self, header: HeaderAt) -> Result<(), LoadError> {
+        match header {
             HeaderAt::Fixed(index) => self.builder.emit(Op::RemoveHeader { h: index as u16 }),
             element => self.builder.gen_slow(Slow::SetInvalid(element))?,
         }
         Ok(())
     }
 
-    /// Generates `to = from` for headers.
+    /// Generates `to = from` for headers. The other members of `to`'s union become invalid, even if `from` is invalid.
     pub(super) fn gen_assign_header(
         &mut self,
         primitive: &Primitive<'_>,
@@ -48,7 +57,10 @@ impl Compiler<'_> {
         let scope = self.scope_of(primitive);
         let to = scope.header(to, 0)?;
         let from = scope.header(from, 0)?;
-        self.gen_copy_header(primitive, to, from)
+        let others = scope.other_union_members(&to);
+
+        self.gen_copy_header(primitive, to, from)?;
+        others.into_iter().try_for_each(|other| self.gen_set_invalid(other))
     }
 
     /// Generates `to = from` for unions, member by member.

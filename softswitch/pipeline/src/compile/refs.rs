@@ -88,6 +88,23 @@ impl Scope<'_> {
         }
     }
 
+    /// The other members of a header's union. A header outside a union has none.
+    pub(super) fn other_union_members(&self, header: &HeaderAt) -> Vec<HeaderAt> {
+        match header {
+            HeaderAt::Fixed(index) => {
+                let headers = &self.layout.headers;
+                let validities = &headers[*index].sibling_validities;
+                let others = (0..headers.len()).filter(|other| validities.contains(&headers[*other].valid));
+                others.map(HeaderAt::Fixed).collect()
+            }
+            HeaderAt::InStack { stack, member, index } => {
+                let member_count = self.layout.stacks[*stack].elements[0].len();
+                let others = (0..member_count).filter(|other| other != member);
+                others.map(|member| HeaderAt::InStack { stack: *stack, member, index: index.clone() }).collect()
+            }
+        }
+    }
+
     /// Parses a stack of headers or unions. Returns its index.
     pub(super) fn stack(&self, operand: &Value) -> Result<usize, LoadError> {
         let context = self.context;
