@@ -1,16 +1,19 @@
 //! Operation of group members without access to their servers: draining, weights, events and figures.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpStream, UdpSocket};
 use std::process::Command;
 
 use dmux_api::v1::event::What;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::hosts::talk;
 use crate::support::members::{self, ATTEMPT, GROUP, WEB};
 use crate::support::namespace::{Host, inside};
-use crate::support::{DMUX, GATEWAY, Gateway, Process, get, host_address, prometheus, refused, succeed, wait};
+use crate::support::{
+    DMUX, GATEWAY, Gateway, PATIENCE, Process, get, host_address, prometheus, refused, succeed, wait,
+};
 
 /// TCP port of the servers.
 const PORT: u16 = 8080;
@@ -160,6 +163,26 @@ fn a_drained_member_keeps_its_connections_and_gets_no_new_ones() {
 }
 
 #[test]
+#[ignore = "check"]
+fn an_idle_client_gets_a_reset_when_its_member_has_left() {
+    inside(|| {
+        let ([here, first, second], gateway) = Gateway::start_with_hosts();
+        here.ip(&format!("route replace {} via {GATEWAY}", GROUP.ip()));
+        serve(&first, 2);
+        serve(&second, 3);
+        gateway.run(&format!("group create {WEB} --name web"));
+        let leaving = join(&gateway, 2, "leaving");
+        let (mut idle, _) = wait("a connection to the member", || connect(&here));
+        let _staying = join(&gateway, 3, "staying");
+
+        leaving.signal(Signal::INT).unwrap();
+
+        idle.set_read_timeout(Some(PATIENCE)).unwrap();
+        assert_eq!(idle.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
+    });
+}
+
+#[test]
 fn connections_outlast_restarts_until_an_operator_closes_them() {
     inside(|| {
         let ([here, first, second], mut gateway) = Gateway::start_with_hosts();
@@ -208,7 +231,7 @@ fn connections_outlast_restarts_until_an_operator_closes_them() {
         assert!(closed.contains("are closed"), "{closed}");
         wait("the connection is reset", || {
             let error = old.write_all(b"x").and_then(|()| old.read_exact(&mut [0])).err()?;
-            (error.kind() == std::io::ErrorKind::ConnectionReset).then_some(())
+            (error.kind() == ErrorKind::ConnectionReset).then_some(())
         });
         assert!(succeed(&["get", "members", "--api", &api]).contains("drained, closed"));
         std::fs::remove_file(&full).expect("removed");
