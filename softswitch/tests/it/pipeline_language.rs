@@ -272,23 +272,26 @@ fn at_most_one_member_of_a_union_is_valid() {
 }
 
 #[test]
-fn a_member_that_becomes_invalid_makes_its_whole_union_invalid() {
-    let short = json!({"type": "header", "value": "u.short"});
-    let remove = json!({"op": "remove_header", "parameters": [short]});
-    let assign_itself = json!({"op": "assign_header", "parameters": [short, short]});
-    let with_long = [2, 0xaa, 0xbb, 0xcc];
-    assert_eq!(union(vec![remove]).run(&with_long), [2, 0xcc]);
-    assert_eq!(union(vec![assign_itself.clone()]).run(&with_long), [2, 0xcc]);
-    assert_eq!(union(vec![assign_itself]).run(&[1, 0xaa, 0xbb]), [1, 0xaa, 0xbb]);
+fn set_invalid_on_any_member_makes_the_whole_union_invalid() {
+    let remove_short = json!({"op": "remove_header", "parameters": [{"type": "header", "value": "u.short"}]});
+    assert_eq!(union(vec![remove_short.clone()]).run(&[1, 0xaa, 0xbb]), [1, 0xbb]);
+    assert_eq!(union(vec![remove_short]).run(&[2, 0xaa, 0xbb, 0xcc]), [2, 0xcc]);
+}
 
-    let whole = json!({"type": "header_union", "value": "u"});
-    let assign_union = json!({"op": "assign_union", "parameters": [whole, whole]});
-    assert_eq!(union(vec![assign_union]).run(&with_long), with_long);
+#[test]
+fn a_union_survives_an_assignment_member_by_member() {
+    let assign_itself = |name: &str| {
+        let member = json!({"type": "header", "value": name});
+        json!({"op": "assign_header", "parameters": [member, member]})
+    };
+    for frame in [[1, 0xaa, 0xbb], [2, 0xaa, 0xbb]] {
+        assert_eq!(union(vec![assign_itself("u.short"), assign_itself("u.long")]).run(&frame), frame);
+    }
 }
 
 #[test]
 fn a_union_that_is_selected_at_run_time_becomes_invalid_as_a_whole() {
-    // The union is the only element of a stack, and the kind less 2 is its index.
+    // The union is the only element of a stack. Its index is computed as `kind.x - 2`, which is 0 for this frame.
     let stack = json!({"type": "header_union_stack", "value": "s"});
     let element = op("dereference_union_stack", stack, op("-", field("kind", "x"), hex(2)));
     let short = op("access_union_header", element, json!(0));

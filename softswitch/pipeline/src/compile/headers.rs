@@ -47,7 +47,8 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    /// Generates `to = from` for headers. The other members of `to`'s union become invalid, even if `from` is invalid.
+    /// Generates `to = from` for headers. An invalid `from` leaves the other members of `to`'s union as they are,
+    /// although P4 makes them invalid: p4c may turn the assignment of a whole union into one for each member.
     pub(super) fn gen_assign_header(
         &mut self,
         primitive: &Primitive<'_>,
@@ -57,10 +58,7 @@ impl Compiler<'_> {
         let scope = self.scope_of(primitive);
         let to = scope.header(to, 0)?;
         let from = scope.header(from, 0)?;
-        let others = scope.other_union_members(&to);
-
-        self.gen_copy_header(primitive, to, from)?;
-        others.into_iter().try_for_each(|other| self.gen_set_invalid(other))
+        self.gen_copy_header(primitive, to, from)
     }
 
     /// Generates `to = from` for unions, member by member.
