@@ -355,14 +355,16 @@ impl<K: Ord + Copy> PathChecks<K> {
     /// measured too short would make a slow target fail. The price: lost checks, too, widen the margin for a while.
     pub fn on_unnumbered_answer(&mut self, now: Duration, key: K) {
         let Some(target) = self.targets.get_mut(&key) else { return };
+        let awaits_no_answer = matches!(target.state, State::Up | State::Checking { sent: 0, .. });
+        if awaits_no_answer {
+            return;
+        }
+
         let waited = now.saturating_sub(target.series_start);
-        let is_rtt_confirmed = match target.state {
-            State::Up | State::Checking { sent: 0, .. } => return,
-            _ if waited > MAX_UNNUMBERED_WAIT => false,
-            State::Checking { .. } | State::SelfTest { .. } | State::Down { .. } => {
-                target.record_round_trip(now, waited)
-            }
-        };
+        let mut is_rtt_confirmed = false;
+        if waited <= MAX_UNNUMBERED_WAIT {
+            is_rtt_confirmed = target.record_round_trip(now, waited);
+        }
         self.mark_up(now, key, is_rtt_confirmed);
     }
 

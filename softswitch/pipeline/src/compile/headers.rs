@@ -36,7 +36,10 @@ impl Compiler<'_> {
         let others = scope.other_union_members(&header);
 
         self.gen_set_invalid(header)?;
-        others.into_iter().try_for_each(|other| self.gen_set_invalid(other))
+        for other in others {
+            self.gen_set_invalid(other)?;
+        }
+        Ok(())
     }
 
     fn gen_set_invalid(&mut self, header: HeaderAt) -> Result<(), LoadError> {
