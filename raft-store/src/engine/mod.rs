@@ -7,6 +7,7 @@
 mod checkpoint;
 mod confirmed;
 mod crash;
+mod directory_lock;
 mod journal;
 mod sled;
 mod watched;

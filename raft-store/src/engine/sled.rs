@@ -5,7 +5,6 @@
 //! The file [`confirmed`](super::confirmed) only serves to detect a loss.
 //! So a full or failing disk stops the member and damages nothing. Opening writes nothing at all.
 
-use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -17,11 +16,11 @@ use parking_lot::{Mutex, RecursiveRwLock, RwLock};
 
 use super::checkpoint::{self, Records};
 use super::confirmed::Confirmed;
+use super::directory_lock::DirectoryLock;
 use super::journal::{self, JOURNAL_BYTES, Journal};
 use super::{Engine, EngineError, Op, Pair, check_sizes, create_private_dir, sync_dir};
 use crate::error::{OpenStep, StoreError};
 
-const LOCK_FILE: &str = "LOCK";
 /// Maximum size of a small file. The largest one is a snapshot.
 const MAX_FILE_BYTES: u64 = 1 << 30;
 /// Key of the number of the last journal that the checkpoint includes.
@@ -31,7 +30,7 @@ const KEY_JOURNAL: &[u8] = b"j";
 pub struct SledEngine {
     dir: PathBuf,
     /// The file lock on the directory, which is read-locked during each call. `None`: the engine is closed.
-    lock: RecursiveRwLock<Option<File>>,
+    lock: RecursiveRwLock<Option<DirectoryLock>>,
     memory: RwLock<Memory>,
     /// Locked during a sync.
     disk: Mutex<Disk>,
@@ -85,11 +84,8 @@ impl SledEngine {
             // Sync the parent, because it stores the new directory's name.
             sync_dir(parent).map_err(io(OpenStep::Sync))?;
         }
-        let lock = open_lock(&dir.join(LOCK_FILE)).map_err(io(OpenStep::Open))?;
-        lock.try_lock().map_err(|e| match e {
-            TryLockError::WouldBlock => StoreError::InUse { dir: dir.to_owned() },
-            TryLockError::Error(e) => io(OpenStep::Open)(e),
-        })?;
+
+        let lock = DirectoryLock::acquire(dir)?;
         let (memory, last_journal) = load(dir).map_err(|e| StoreError::of_engine(e, OpenStep::Read, dir))?;
         Ok(SledEngine {
             dir: dir.to_owned(),
@@ -192,12 +188,6 @@ impl Disk {
         let Some(thread) = self.checkpointing.take() else { return Ok(()) };
         thread.join().unwrap_or_else(|_| Err(EngineError::Io("the thread of a checkpoint has panicked".to_owned())))
     }
-}
-
-/// Opens the lock file. Reading suffices for a lock, so a directory on a read-only file system opens, too.
-fn open_lock(path: &Path) -> io::Result<File> {
-    let writable = OpenOptions::new().create(true).truncate(false).write(true).open(path);
-    writable.or_else(|error| File::open(path).map_err(|_| error))
 }
 
 /// Reads the checkpoint and the journals after it. Returns the number of the last journal, too.
@@ -326,30 +316,12 @@ impl Engine for SledEngine {
             tracing::warn!(%error, "the last checkpoint has failed, so its journal stays");
         }
         disk.journal = None;
-
-        // Closing the file is not enough: a child process shares it between fork and exec.
-        if let Some(Err(error)) = lock.take().map(|file| file.unlock()) {
-            tracing::warn!(%error, "cannot unlock the directory");
-        }
+        *lock = None;
     }
 }
 
 impl Drop for SledEngine {
     fn drop(&mut self) {
         self.close();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_closed_store_opens_while_a_child_process_has_its_files() {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = SledEngine::open(dir.path()).unwrap();
-        let _inherited = engine.lock.read().as_ref().unwrap().try_clone().unwrap();
-        drop(engine);
-        assert!(SledEngine::open(dir.path()).is_ok());
     }
 }
