@@ -185,8 +185,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_refusal_explains_more_than_the_cause_of_silence() {
-        let closed = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
-        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, closed.port());
+        // An address of this test alone, so that no other test takes the closed port.
+        let ip = Ipv4Addr::new(127, 41, 12, 1);
+        let closed = UdpSocket::bind((ip, 0)).unwrap().local_addr().unwrap();
+        let address = SocketAddrV4::new(ip, closed.port());
         let registration = |silent, problem: Option<&str>| RegistrationStatus {
             router: address,
             registration: address,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{Cluster, Kv, SOON, put, rarely};
+use crate::common::{Cluster, Kv, SOON, cluster_ip, put, rarely, wait_until_closed};
 use dmux_raft_store::{
     AskError, Listen, MemberError, ProposeError, Role, SnapshotPolicy, Start, Status, Store, StoreBuilder, StoreError,
 };
@@ -169,6 +169,9 @@ async fn a_lost_voter_is_replaced_by_a_new_node_and_may_not_come_back_empty() {
 
     // The cluster now survives the loss of another of the first three nodes.
     cluster.stop(1).await;
+    // A proposal that is forwarded to the stopped leader would have an unknown outcome.
+    let elected = new.wait_for(SOON, |s| s.leader.is_some_and(|leader| leader != 1)).await;
+    assert!(elected.is_some(), "{:?}", new.status());
     new.propose(put("k", "w"), SOON).await.unwrap();
     new.shutdown().await;
 }
@@ -268,7 +271,7 @@ async fn a_join_with_a_corrected_address_succeeds() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_is_a_cluster_and_its_last_voter_stays() {
     let dir = tempfile::tempdir().unwrap();
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = std::net::TcpListener::bind((cluster_ip(), 0)).unwrap();
     let members = [(1, listener.local_addr().unwrap().to_string())].into();
     let config = |listen, start| {
         let mut config = dmux_raft_store::StoreConfig::new(1, dir.path().join("n"), listen, start);
@@ -282,6 +285,8 @@ async fn a_single_node_is_a_cluster_and_its_last_voter_stays() {
     let addr = store.addr();
     store.shutdown().await;
     assert!(matches!(store.propose(put("k", "v"), SOON).await, Err(ProposeError::Stopped(_))));
+    wait_until_closed(addr).await;
+
     // The same command line starts the node again.
     let store = Store::open(config(Listen::Addr(addr), start), Kv::default()).await.unwrap();
     assert_eq!(store.read(|kv| kv.map["k"].1.clone()), "v");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dmux_raft_store::{Listen, SnapshotPolicy, Start, Status, StoppedNode, Store, StoreError};
 
 use crate::common::files::Files;
-use crate::common::{Cluster, Kv, SOON, put, rarely};
+use crate::common::{Cluster, Kv, SOON, cluster_ip, put, rarely};
 
 /// Many election timeouts. What must not happen gets this much time.
 const LONG_ENOUGH: Duration = Duration::from_secs(3);
@@ -165,7 +165,7 @@ async fn the_survivor_of_a_rollback_can_become_a_new_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_rolled_back_to_its_time_alone_stops_for_good() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = TcpListener::bind((cluster_ip(), 0)).unwrap();
     let addr = listener.local_addr().unwrap();
     let members = [(1, addr.to_string())].into();
     let mut cluster = Cluster { dir: tempfile::tempdir().unwrap(), members, nodes: [].into(), snapshots: rarely() };

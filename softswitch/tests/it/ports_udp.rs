@@ -169,7 +169,8 @@ fn datagrams_from_other_addresses_are_dropped() {
 fn an_unreachable_far_end_loses_only_its_own_frames() {
     let switch = portal_switch();
     let a = Host::at(&switch, 1, "");
-    let later = UdpSocket::bind("127.0.0.1:0").unwrap();
+    // An address of this test alone, so that no other test takes the port while it is closed.
+    let later = UdpSocket::bind("127.41.11.1:0").unwrap();
     let address = later.local_addr().unwrap();
     drop(later);
     let spec: PortSpec = format!("2@udp:127.0.0.1:0>{address}").parse().unwrap();

@@ -4,13 +4,15 @@ pub mod files;
 pub mod relay;
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use dmux_raft_store::{Application, Listen, RestoreError, SnapshotPolicy, Start, Status, Store, StoreConfig, Timing};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
+use tokio::net::TcpStream;
 
 /// Timeout of every wait. Reached only on failure.
 pub const SOON: Duration = Duration::from_secs(20);
@@ -56,6 +58,26 @@ pub fn timing() -> Timing {
     Timing { heartbeat: Duration::from_millis(50), election_slot: None }
 }
 
+/// An address in 127/8 for one cluster alone, so that no other process takes the ports while a node is down.
+pub fn cluster_ip() -> Ipv4Addr {
+    static CLUSTERS: AtomicU8 = AtomicU8::new(1);
+    let pid = std::process::id();
+    let own = CLUSTERS.fetch_add(1, Ordering::Relaxed);
+    Ipv4Addr::new(127, 1 + u8::try_from(pid % 199).unwrap(), u8::try_from(pid / 199 % 250).unwrap(), own)
+}
+
+/// Waits until the address of a stopped node refuses connections.
+///
+/// Other tests start processes. Between fork and exec, such a process has a copy of the node's listener.
+pub async fn wait_until_closed(addr: SocketAddr) {
+    let closed = async {
+        while TcpStream::connect(addr).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    assert!(tokio::time::timeout(SOON, closed).await.is_ok(), "the stopped node still listens on {addr}");
+}
+
 pub struct Cluster {
     pub dir: TempDir,
     pub members: BTreeMap<u64, String>,
@@ -67,9 +89,10 @@ impl Cluster {
     /// Starts three nodes and waits until they have a leader.
     pub async fn start(snapshots: SnapshotPolicy) -> Cluster {
         let dir = tempfile::tempdir().unwrap();
+        let ip = cluster_ip();
         let mut listeners = BTreeMap::new();
         for id in 1..=3 {
-            listeners.insert(id, TcpListener::bind("127.0.0.1:0").unwrap());
+            listeners.insert(id, TcpListener::bind((ip, 0)).unwrap());
         }
         let members: BTreeMap<u64, String> =
             listeners.iter().map(|(&id, l)| (id, l.local_addr().unwrap().to_string())).collect();
@@ -105,6 +128,9 @@ impl Cluster {
 
     pub async fn stop(&mut self, id: u64) {
         self.nodes.remove(&id).unwrap().shutdown().await;
+        if let Some(addr) = self.members.get(&id) {
+            wait_until_closed(addr.parse().unwrap()).await;
+        }
     }
 
     /// The leader that all running nodes agree on.

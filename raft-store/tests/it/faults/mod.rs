@@ -14,9 +14,9 @@ mod robustness;
 mod source_address;
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use history::{Event, Request};
@@ -27,7 +27,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
-use crate::common::SOON;
+use crate::common::{SOON, cluster_ip};
 
 const CLIENTS: u64 = 6;
 const KEYS: u64 = 5;
@@ -167,14 +167,6 @@ impl Cluster {
         assert!(acknowledged > 20, "the cluster acknowledged writes between the faults");
         assert_eq!(history::check(&events), Ok(()), "seed {seed}");
     }
-}
-
-/// An address in 127/8 for one cluster alone, so that no other process takes the ports while a node is down.
-fn cluster_ip() -> Ipv4Addr {
-    static CLUSTERS: AtomicU8 = AtomicU8::new(1);
-    let pid = std::process::id();
-    let own = CLUSTERS.fetch_add(1, Ordering::Relaxed);
-    Ipv4Addr::new(127, 1 + u8::try_from(pid % 199).unwrap(), u8::try_from(pid / 199 % 250).unwrap(), own)
 }
 
 fn chosen_seed() -> Option<u64> {

@@ -13,7 +13,7 @@ use super::failure::Failure;
 use super::network::{Network, source_of};
 use super::schedule::{Age, FIRST_VOTERS, Fault};
 use super::{files, note};
-use crate::faults::cluster_ip;
+use crate::common::cluster_ip;
 use crate::faults::disk::DiskFaults;
 use crate::faults::node::{Command, Entry, Spec, View};
 use crate::faults::process::Node;
