@@ -1,4 +1,4 @@
-//! The lock that keeps a second process out of a store's directory.
+//! The lock that keeps a store's directory from being opened twice, by this process or by another.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
@@ -50,6 +50,7 @@ mod tests {
     fn a_dropped_lock_is_free_while_a_child_process_has_its_file() {
         let dir = tempfile::tempdir().unwrap();
         let lock = DirectoryLock::acquire(dir.path()).unwrap();
+        // A clone shares the lock, as the copy of a forked child does.
         let _inherited = lock.file.try_clone().unwrap();
         assert!(matches!(DirectoryLock::acquire(dir.path()), Err(StoreError::InUse { .. })));
 

@@ -95,7 +95,8 @@ async fn a_survivor_becomes_a_new_cluster_that_the_old_nodes_cannot_enter() {
 async fn a_member_that_restarts_at_another_address_is_called_there() {
     let mut cluster = Cluster::start(rarely()).await;
     cluster.stop(3).await;
-    let (index, _) = cluster.nodes[&1].propose(put("missed", ""), SOON).await.unwrap();
+    let leader = cluster.leader().await;
+    let (index, _) = cluster.nodes[&leader].propose(put("missed", ""), SOON).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let moved = Store::open(cluster.config(3, Listen::Bound(listener), Start::Existing), Kv::default()).await.unwrap();

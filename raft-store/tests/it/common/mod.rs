@@ -4,6 +4,7 @@ pub mod files;
 pub mod relay;
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -59,6 +60,9 @@ pub fn timing() -> Timing {
 }
 
 /// An address in 127/8 for one cluster alone, so that no other process takes the ports while a node is down.
+///
+/// The middle bytes come from the process id, and avoid 127.0.0.0/16, which other tests use. The last byte is a
+/// counter.
 pub fn cluster_ip() -> Ipv4Addr {
     static CLUSTERS: AtomicU8 = AtomicU8::new(1);
     let pid = std::process::id();
@@ -68,11 +72,15 @@ pub fn cluster_ip() -> Ipv4Addr {
 
 /// Waits until the address of a stopped node refuses connections.
 ///
-/// Other tests start processes. Between fork and exec, such a process has a copy of the node's listener.
+/// `Store::shutdown` does not wait for the task that closes the listener. Besides, a process that another test starts
+/// has a copy of the listener between fork and exec.
 pub async fn wait_until_closed(addr: SocketAddr) {
     let closed = async {
-        while TcpStream::connect(addr).await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
+        loop {
+            match TcpStream::connect(addr).await {
+                Err(error) if error.kind() == ErrorKind::ConnectionRefused => break,
+                _ => tokio::time::sleep(Duration::from_millis(10)).await,
+            }
         }
     };
     assert!(tokio::time::timeout(SOON, closed).await.is_ok(), "the stopped node still listens on {addr}");
@@ -126,11 +134,10 @@ impl Cluster {
         self.nodes.insert(id, store);
     }
 
+    /// Stops one of `members`, and waits until its address there is free for a restart.
     pub async fn stop(&mut self, id: u64) {
         self.nodes.remove(&id).unwrap().shutdown().await;
-        if let Some(addr) = self.members.get(&id) {
-            wait_until_closed(addr.parse().unwrap()).await;
-        }
+        wait_until_closed(self.members[&id].parse().unwrap()).await;
     }
 
     /// The leader that all running nodes agree on.
