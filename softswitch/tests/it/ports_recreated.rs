@@ -1,7 +1,11 @@
 //! Ports whose interfaces are deleted and created again while the switch runs.
 
+use std::time::Duration;
+
+use dmux_lab::namespace;
 use dmux_lab::testing::{inside, inside_as_root, ip, wait};
 use dmux_softswitch::Switch;
+use dmux_softswitch::ports::carrier::LINK_POLL;
 use dmux_softswitch::ports::{LinkConfig, MemoryPort};
 
 use crate::p4runtime_support::*;
@@ -12,6 +16,8 @@ pub const TESTED: u16 = 1;
 pub const OTHER: u16 = 2;
 /// Flows of a check, enough to reach every socket of a fanout group.
 const FLOWS: u8 = 32;
+/// Time for a port to notice a new interface.
+const SEVERAL_POLLS: Duration = LINK_POLL.saturating_mul(4);
 
 #[test]
 fn af_packet_ports_follow_their_interfaces() {
@@ -72,12 +78,18 @@ fn a_tap_port_is_down_until_its_interface_is_a_tap_again() {
         ip("link del t1");
         until(&switch, TESTED, false);
         frames_count_as_failures(&switch, &other);
+
         let changes = switch.port_states().changes();
         let _veth = Wire::create("t1", 1);
+        std::thread::sleep(SEVERAL_POLLS);
         frames_count_as_failures(&switch, &other);
-        ip("link del t1");
         assert!(!changes.has_changed().unwrap(), "the port was up on an interface that it cannot open");
-        ip("tuntap add t1 mode tap");
+
+        // Opening a TAP creates it if it is missing. So the name may be taken already, if the port was just trying to
+        // open the veth when it was deleted.
+        ip("link del t1");
+        let created = namespace::ip("tuntap add t1 mode tap");
+        assert!(ip("-details link show t1").contains("tun type tap"), "{created:?}");
         until(&switch, TESTED, true);
         frames_cross(&Wire::on("t1"), &other);
     });
