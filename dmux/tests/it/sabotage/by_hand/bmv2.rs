@@ -8,7 +8,9 @@ use crate::sabotage::mistakes::{files_with_a_wrong_key, files_without_a_key};
 use crate::support::manual;
 
 const PAGE: &str = "guide/bmv2.md";
-const SWITCH: &str = "the switch of g1";
+pub const SWITCH: &str = "the switch of g1";
+/// The fault that makes BMv2 abort, soon after the controller has begun to load the program.
+pub const TOFINO_PIPELINE: &str = "switch.pipeline is that of a Tofino";
 /// The keys that the guide sets for the kernel's queues.
 const LIMITS: [&str; 2] = ["site.ports[0].rate", "site.max_packet_rate"];
 
@@ -63,7 +65,7 @@ pub fn keys_links_and_processes(network: &Network) -> Vec<Fault> {
     let tofino = format!("pipeline = '{}'", dmux_tofino_testing::PROGRAM);
     for (what, line) in [
         ("switch.pipeline is the core profile", guide_key("pipeline")),
-        ("switch.pipeline is that of a Tofino", &tofino),
+        (TOFINO_PIPELINE, &tofino),
         ("switch.device_id is 0", "device_id = 0"),
     ] {
         let wrong = right.replace("\n[switch]\n", &format!("\n[switch]\n{line}\n"));

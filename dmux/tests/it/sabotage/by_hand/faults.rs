@@ -7,6 +7,7 @@ use std::fs;
 use dmux_lab::machine::{self, HERE};
 use rustix::process::Signal;
 
+use super::bmv2;
 use super::disks::Defect;
 use super::network::{DIRECTORIES, GUIDE, Machine, Network};
 use crate::sabotage::mistakes::{SpoiltFile, files_with_a_wrong_key, files_without_a_key, spoilt_options};
@@ -373,6 +374,11 @@ impl Breakage<Network> for Fault {
                 if lacks_member && network.status().text.contains("--join instead of") {
                     network.wipe();
                 }
+
+                // The status may name the fault before BMv2 has aborted, and a switch that still runs is not restarted.
+                if what == bmv2::TOFINO_PIPELINE {
+                    end_daemon(network, bmv2::SWITCH);
+                }
                 set_file(network, SPOILT_SITE, right);
             }
             Self::Founders { files, .. } => {
@@ -406,7 +412,10 @@ fn set_file(network: &mut Network, site: usize, text: &str) {
 }
 
 fn end_controller(network: &mut Network, site: usize) {
-    let name = format!("the controller of g{site}");
+    end_daemon(network, &format!("the controller of g{site}"));
+}
+
+fn end_daemon(network: &mut Network, name: &str) {
     network.daemons.iter_mut().find(|daemon| daemon.name == name).unwrap().process = None;
 }
 
