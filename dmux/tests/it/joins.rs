@@ -221,3 +221,23 @@ fn without_a_quorum_joins_wait_and_joined_machines_are_served() {
         net.has_ipv6("late");
     });
 }
+
+#[test]
+#[ignore = "needs nft"]
+fn the_status_names_a_joined_router_that_has_never_registered() {
+    inside(|| {
+        let mut net = Network::new("berlin", "attic laptop");
+        net.start("berlin", "up --address 203.0.113.1");
+        net.join("laptop", "client");
+        net.shows("berlin", "status", "clients ask for protocol 41");
+
+        // No application listens at the socket, so the router does not register.
+        net.join_with("attic", "router --protocol 41", "--socket 127.0.0.1:6000");
+        net.shows("berlin", "status", "machine attic has joined as its router");
+        let status = net.output("berlin", "status");
+        assert!(status.contains("critical [no-router]") && !status.contains("clients ask for"), "{status}");
+
+        net.run("berlin", "machine remove attic");
+        net.shows("berlin", "status", "clients ask for protocol 41");
+    });
+}

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use dmux_api::states::{FindingKind as Kind, Severity};
-use dmux_wire::{DMUX_PORT, ProviderId};
+use dmux_wire::{DMUX_PORT, ProtocolId, ProviderId};
 
 use super::findings::Findings;
 use super::has_one_address_gateways;
@@ -24,7 +24,7 @@ use crate::api::names::GatewayNames;
 use crate::api::status_memory::RecentProtocols;
 use crate::internal::model::{Destination, Group, GroupAddress, Model, Registration, RegistrationKey};
 use crate::internal::{Ipv6View, NOT_EXPIRED, Server};
-use crate::machines::JOIN_PORT;
+use crate::machines::{Grant, JOIN_PORT, Machine};
 use crate::problem::Problem;
 
 /// The remedy for a router or member that this gateway refuses.
@@ -63,6 +63,12 @@ pub(super) struct Clients<'a> {
     pub outage: Severity,
 }
 
+/// The first machine that has joined as a router of this protocol, and is not revoked.
+pub(super) fn joined_router(model: &Model, wanted: ProtocolId) -> Option<&Machine> {
+    let is_wanted = |grant: &Grant| matches!(grant, Grant::Router { protocol, .. } if *protocol == wanted);
+    model.trusted_machines().find(|machine| machine.grants.iter().any(is_wanted))
+}
+
 impl Clients<'_> {
     /// Adds all findings. `recent` are the protocols that have had routers lately.
     pub fn check(&self, findings: &mut Findings, recent: &RecentProtocols) -> Offers {
@@ -96,6 +102,11 @@ impl Clients<'_> {
         expected.extend(model.config().protocols.keys().map(|protocol| Destination::any(*protocol)));
         expected.extend(model.metanets().map(|metanet| metanet.id));
         expected.extend(recent.0.keys().copied());
+
+        // A router that hangs or fails at its first start has never registered, so only its machine's grant tells of
+        // it. Without a grant, a protocol that clients ask for may be one that the operator does not want to offer.
+        let granted = self.view.unrouted.iter().filter(|protocol| joined_router(model, **protocol).is_some());
+        expected.extend(granted.map(|protocol| Destination::any(*protocol)));
 
         // While a whole protocol is down, its providers need no findings of their own.
         let registered = model.destinations().map(|(destination, _)| destination);
@@ -161,21 +172,24 @@ impl Clients<'_> {
             }
             _ => None,
         });
-        match refused {
-            Some(cause) => Problem::new(cause, AFTER_REFUSAL.to_owned()),
-            None if has_one_address_gateways(self.model) => Problem::new(
-                cause,
-                format!(
-                    "let a machine join by `dmux invite router --protocol {protocol}`, or for IPv6 run `dmux up --ipv6` on a gateway; if a router has joined, see `dmux status` there"
-                ),
-            ),
-            None => Problem::new(
-                cause,
-                format!(
-                    "start one with `dmux router --protocol {protocol}`; if one runs, its messages reach no gateway: see `dmux router status` there"
-                ),
-            ),
+        if let Some(cause) = refused {
+            return Problem::new(cause, AFTER_REFUSAL.to_owned());
         }
+
+        // For a single provider, the machine may be one of another provider, whose router works.
+        let joined = joined_router(self.model, protocol).filter(|_| provider == ProviderId::ANY);
+        let remedy = match joined {
+            Some(Machine { name, .. }) => format!(
+                "machine {name} has joined as its router, so see `dmux status` and `dmux router status` there; if that machine is gone for good, remove it with `dmux machine remove`"
+            ),
+            None if has_one_address_gateways(self.model) => format!(
+                "let a machine join by `dmux invite router --protocol {protocol}`, or for IPv6 run `dmux up --ipv6` on a gateway; if a router has joined, see `dmux status` there"
+            ),
+            None => format!(
+                "start one with `dmux router --protocol {protocol}`; if one runs, its messages reach no gateway: see `dmux router status` there"
+            ),
+        };
+        Problem::new(cause, remedy)
     }
 
     fn check_groups(&self, findings: &mut Findings) -> Vec<Offer<GroupAddress>> {
@@ -278,5 +292,68 @@ impl Clients<'_> {
                 )
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dmux_api::v1::Finding;
+    use dmux_wire::GatewayId;
+
+    use super::*;
+    use crate::api::status::failing_clients;
+    use crate::internal::Diagnosis;
+    use crate::internal::model::{Command, Fingerprint, Level};
+    use crate::machines::{MachineChange, MachineInvitation};
+    use crate::selection::LocalState;
+
+    const MACHINE: Fingerprint = Fingerprint([1; 32]);
+
+    fn apply(model: &mut Model, command: &Command) {
+        assert_eq!(model.apply_command(model.applied() + 1, command).refusal(), None);
+    }
+
+    /// A network in which a machine has joined as a router of protocol 41, and no router has registered.
+    fn with_joined_router() -> Model {
+        let id = Fingerprint([2; 32]);
+        let grants = ["router 41:2".parse().unwrap()].into();
+        let invitation = MachineInvitation { grants, expires_at: 1, uses_left: 1 };
+        let join = MachineChange::Join { id, key: MACHINE, public_key: MACHINE.0, name: "attic".into() };
+
+        let mut model = Model::new();
+        apply(&mut model, &Command::RaiseLevel { level: Level::NEWEST });
+        apply(&mut model, &MachineChange::Invite { id, invitation }.at(0));
+        apply(&mut model, &join.at(0));
+        model
+    }
+
+    /// The critical findings while clients ask for these protocols in vain.
+    fn outages(model: &Model, unrouted: &[ProtocolId]) -> Vec<Finding> {
+        let view = ClientView {
+            local: LocalState::new(GatewayId(1)),
+            groups: [].into(),
+            unrouted: unrouted.iter().copied().collect(),
+            diagnosis: Diagnosis::default(),
+        };
+        failing_clients(model, &view, &mut RecentProtocols::default(), 0)
+    }
+
+    #[test]
+    fn a_joined_router_that_has_never_registered_is_missed_once_clients_ask_for_it() {
+        let model = with_joined_router();
+        assert!(outages(&model, &[]).is_empty());
+
+        let [outage] = &outages(&model, &[ProtocolId(41)])[..] else { panic!("not exactly one finding") };
+        assert_eq!(outage.cause, "protocol 41 has no live router");
+        assert!(outage.remedy.starts_with("machine attic has joined"), "{}", outage.remedy);
+    }
+
+    #[test]
+    fn a_protocol_that_no_trusted_machine_routes_is_no_outage() {
+        let mut model = with_joined_router();
+        assert!(outages(&model, &[ProtocolId(253)]).is_empty());
+
+        apply(&mut model, &Command::Revoke { at: 0, fingerprint: MACHINE, note: String::new() });
+        assert!(outages(&model, &[ProtocolId(41)]).is_empty());
     }
 }

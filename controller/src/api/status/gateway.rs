@@ -25,7 +25,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::clients::{Clients, Offers};
+use super::clients::{Clients, Offers, joined_router};
 use super::findings::Findings;
 use super::own::OwnChecks;
 use super::promises::{AgentState, Facts, Ledger, Queues, is_cut_off};
@@ -74,7 +74,7 @@ pub(super) struct GatewayStatus {
     pub ledger: Ledger,
     /// The versions of the controller, the switch and the agents that this gateway knows.
     pub programs: Vec<v1::Program>,
-    /// The protocols that clients ask for, and that no router has ever served. Strangers can ask for any, so that is no
+    /// The protocols that clients ask for, but that nobody seems to offer. Strangers can ask for any, so that is no
     /// fault.
     pub unknown_protocols: Vec<ProtocolId>,
     /// The gateway may get clients.
@@ -334,11 +334,15 @@ impl DmuxService {
         }
     }
 
-    /// The first of the `unrouted` protocols that have had no router lately.
+    /// The first of the `unrouted` protocols that have had no router lately, and as whose router no machine has joined.
     fn unknown_protocols(&self, unrouted: &BTreeSet<ProtocolId>) -> Vec<ProtocolId> {
-        let recent = self.status_memory.protocols.lock();
-        let unknown = unrouted.iter().filter(|protocol| !recent.0.contains_key(&Destination::any(**protocol)));
-        unknown.take(MAX_UNKNOWN_PROTOCOLS).copied().collect()
+        self.known_state.read(|model| {
+            let recent = self.status_memory.protocols.lock();
+            let is_unknown = |protocol: &ProtocolId| {
+                !recent.0.contains_key(&Destination::any(*protocol)) && joined_router(model, *protocol).is_none()
+            };
+            unrouted.iter().copied().filter(is_unknown).take(MAX_UNKNOWN_PROTOCOLS).collect()
+        })
     }
 
     async fn actor_observations(&self) -> Result<Observed, Status> {

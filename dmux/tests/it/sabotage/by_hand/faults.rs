@@ -312,7 +312,7 @@ impl Breakage<Network> for Fault {
             ) => Some("the routes and firewalls between clients and gateways"),
             // The default check of a UDP member has no question that a gateway could repeat.
             Self::Blocked(Block { to: "members", protocol: "UDP", .. }) => Some("members that take no checks"),
-            // Nothing tells a gateway that a protocol should have a router, until it has had one.
+            // Without joined machines, nothing tells a gateway that a protocol should have a router, until it has had one.
             Self::Stopped(daemon) | Self::Frozen(daemon) | Self::Options { daemon, .. }
                 if daemon.name == "the router" =>
             {
