@@ -85,8 +85,8 @@ fn a_tap_port_is_down_until_its_interface_is_a_tap_again() {
         frames_count_as_failures(&switch, &other);
         assert!(!changes.has_changed().unwrap(), "the port was up on an interface that it cannot open");
 
-        // Opening a TAP creates it if it is missing. So the name may be taken already, if the port was just trying to
-        // open the veth when it was deleted.
+        // If the port is just opening the veth when it is deleted, the port creates the TAP, and `tuntap add` fails.
+        // So the test checks only that there is a TAP.
         ip("link del t1");
         let created = namespace::ip("tuntap add t1 mode tap");
         assert!(ip("-details link show t1").contains("tun type tap"), "{created:?}");
