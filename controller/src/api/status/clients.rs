@@ -105,8 +105,11 @@ impl Clients<'_> {
 
         // A router that hangs or fails at its first start has never registered, so only its machine's grant tells of
         // it. Without a grant, a protocol that clients ask for may be one that the operator does not want to offer.
-        let granted = self.view.unrouted.iter().filter(|protocol| joined_router(model, **protocol).is_some());
-        expected.extend(granted.map(|protocol| Destination::any(*protocol)));
+        for &protocol in &self.view.unrouted {
+            if joined_router(model, protocol).is_some() {
+                expected.insert(Destination::any(protocol));
+            }
+        }
 
         // While a whole protocol is down, its providers need no findings of their own.
         let registered = model.destinations().map(|(destination, _)| destination);
@@ -177,7 +180,7 @@ impl Clients<'_> {
         }
 
         // For a single provider, the machine may be one of another provider, whose router works.
-        let joined = joined_router(self.model, protocol).filter(|_| provider == ProviderId::ANY);
+        let joined = if provider == ProviderId::ANY { joined_router(self.model, protocol) } else { None };
         let remedy = match joined {
             Some(Machine { name, .. }) => format!(
                 "machine {name} has joined as its router, so see `dmux status` and `dmux router status` there; if that machine is gone for good, remove it with `dmux machine remove`"

@@ -39,6 +39,7 @@ use crate::agent_hop::{agent_port, has_one_address};
 use crate::api::backend;
 use crate::api::names::GatewayNames;
 use crate::api::services::DmuxService;
+use crate::api::status_memory::RecentProtocols;
 use crate::certificates::Expiry;
 use crate::config::AnnounceVia;
 use crate::disk::WriteTest;
@@ -79,6 +80,11 @@ pub(super) struct GatewayStatus {
     pub unknown_protocols: Vec<ProtocolId>,
     /// The gateway may get clients.
     pub is_announcing: bool,
+}
+
+/// Whether a protocol has had a router lately, or a machine has joined as its router.
+fn is_offered(model: &Model, recent: &RecentProtocols, protocol: ProtocolId) -> bool {
+    recent.0.contains_key(&Destination::any(protocol)) || joined_router(model, protocol).is_some()
 }
 
 /// The actor's answers.
@@ -334,14 +340,12 @@ impl DmuxService {
         }
     }
 
-    /// The first of the `unrouted` protocols that have had no router lately, and as whose router no machine has joined.
+    /// The first of the `unrouted` protocols that nobody seems to offer.
     fn unknown_protocols(&self, unrouted: &BTreeSet<ProtocolId>) -> Vec<ProtocolId> {
         self.known_state.read(|model| {
             let recent = self.status_memory.protocols.lock();
-            let is_unknown = |protocol: &ProtocolId| {
-                !recent.0.contains_key(&Destination::any(*protocol)) && joined_router(model, *protocol).is_none()
-            };
-            unrouted.iter().copied().filter(is_unknown).take(MAX_UNKNOWN_PROTOCOLS).collect()
+            let unknown = unrouted.iter().filter(|protocol| !is_offered(model, &recent, **protocol));
+            unknown.take(MAX_UNKNOWN_PROTOCOLS).copied().collect()
         })
     }
 
