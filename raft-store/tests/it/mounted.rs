@@ -204,6 +204,8 @@ async fn a_removed_member_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn services_that_leave_their_requests_unread_do_not_delay_writes() {
+    const CONNECTION_WINDOW_MIB: usize = 16;
+
     let mut cluster = Cluster::start(rarely()).await;
     let leader = cluster.leader().await;
     let followers: Vec<u64> = cluster.nodes.keys().copied().filter(|id| *id != leader).collect();
@@ -221,12 +223,17 @@ async fn services_that_leave_their_requests_unread_do_not_delay_writes() {
         });
         calls.spawn(call(channel, UNREAD, Request::new(tokio_stream::iter(endless))));
     }
-    let mut before = 0;
-    while before == 0 || sent.load(Ordering::Relaxed) > before {
-        before = sent.load(Ordering::Relaxed);
-        tokio::time::sleep(Duration::from_millis(300)).await;
-    }
-    assert!(before >= 16, "{before} MiB");
+
+    // A pause alone does not show that the window is full, because a busy machine pauses, too.
+    let stalled = async {
+        let mut before = 0;
+        while before < CONNECTION_WINDOW_MIB || sent.load(Ordering::Relaxed) > before {
+            before = sent.load(Ordering::Relaxed);
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        }
+    };
+    assert!(tokio::time::timeout(SOON, stalled).await.is_ok(), "{sent:?} MiB");
+
     cluster.nodes[&leader].propose(put("k", "v"), SOON).await.unwrap();
     assert!(calls.try_join_next().is_none());
 }
