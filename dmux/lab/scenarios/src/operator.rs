@@ -19,27 +19,38 @@ use tonic::transport::{Channel, Endpoint};
 pub const PATIENCE: Duration = Duration::from_secs(15);
 /// The same if it waits for switches that load the program, which takes seconds on a busy machine.
 pub const LOAD_PATIENCE: Duration = Duration::from_secs(90);
-/// Timeout of a query.
+/// Timeout of a query that the controller answers by itself.
 const ANSWER: Duration = Duration::from_secs(2);
 
 /// A controller's API.
 #[derive(Debug, Clone)]
-pub struct Operator(Channel);
+pub struct Operator {
+    channel: Channel,
+    /// For calls that wait for a switch or for other controllers, whose own deadlines exceed [`ANSWER`].
+    patient_channel: Channel,
+}
 
 impl Operator {
     /// Connects at the first query, and again after the controller restarts.
     pub fn new(api: SocketAddr) -> anyhow::Result<Self> {
-        let endpoint = Endpoint::from_shared(format!("http://{api}"))?.connect_timeout(ANSWER).timeout(ANSWER);
-        Ok(Self(endpoint.connect_lazy()))
+        let endpoint = Endpoint::from_shared(format!("http://{api}"))?.connect_timeout(ANSWER);
+        Ok(Self {
+            channel: endpoint.clone().timeout(ANSWER).connect_lazy(),
+            patient_channel: endpoint.timeout(PATIENCE).connect_lazy(),
+        })
     }
 
     fn client(&self) -> DmuxClient<Channel> {
-        DmuxClient::new(self.0.clone())
+        DmuxClient::new(self.channel.clone())
+    }
+
+    fn patient_client(&self) -> DmuxClient<Channel> {
+        DmuxClient::new(self.patient_channel.clone())
     }
 
     /// `dmux get nodes`
     pub(crate) async fn nodes(&self) -> anyhow::Result<Vec<Node>> {
-        Ok(NodesClient::new(self.0.clone()).get_nodes(GetRequest::default()).await?.into_inner().nodes)
+        Ok(NodesClient::new(self.channel.clone()).get_nodes(GetRequest::default()).await?.into_inner().nodes)
     }
 
     /// `dmux get gateways`
@@ -54,7 +65,7 @@ impl Operator {
 
     /// `dmux get peers`
     pub(crate) async fn peers(&self) -> anyhow::Result<Vec<Peer>> {
-        Ok(PeeringClient::new(self.0.clone()).get_peers(GetRequest::default()).await?.into_inner().peers)
+        Ok(PeeringClient::new(self.channel.clone()).get_peers(GetRequest::default()).await?.into_inner().peers)
     }
 
     /// `dmux get latencies`
@@ -64,7 +75,7 @@ impl Operator {
 
     /// `dmux explain`
     pub(crate) async fn explain(&self, request: ExplainRequest) -> anyhow::Result<Explanation> {
-        Ok(self.client().explain(request).await?.into_inner())
+        Ok(self.patient_client().explain(request).await?.into_inner())
     }
 
     /// `dmux get announcements`
@@ -74,7 +85,7 @@ impl Operator {
 
     /// `dmux gateway drain`, or `undrain`
     pub(crate) async fn drain_gateway(&self, gateway: u32, draining: bool) -> anyhow::Result<()> {
-        self.client().drain_gateway(DrainGatewayRequest { gateway, draining }).await?;
+        self.patient_client().drain_gateway(DrainGatewayRequest { gateway, draining }).await?;
         Ok(())
     }
 
@@ -91,4 +102,22 @@ pub(crate) async fn until_synced(gateway: &dmux_lab::Gateway) -> anyhow::Result<
     let operator = Operator::new(gateway.api)?;
     let synced = async || Ok((operator.own_switch().await?.state() == SwitchState::Synced).then_some(()));
     until_async(LOAD_PATIENCE, &format!("the switch of {} holds its plan", gateway.name), synced).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_explanation_and_a_drain_may_take_longer_than_two_queries() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let operator = Operator::new(silent.local_addr().unwrap()).unwrap();
+        let two_queries = async { [operator.nodes().await.is_err(), operator.nodes().await.is_err()] };
+
+        tokio::select! {
+            ended = operator.explain(ExplainRequest::default()) => panic!("{ended:?}"),
+            ended = operator.drain_gateway(1, true) => panic!("{ended:?}"),
+            failed = two_queries => assert_eq!(failed, [true, true]),
+        }
+    }
 }
