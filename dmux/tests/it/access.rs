@@ -36,7 +36,7 @@ fn metalinks_can_use_the_whole_capacity_and_no_more() {
 
     operator.may_not("access-link put --gateway 9 --name lan --capacity 100M", &["gateway 9 is not known"]);
     operator.does(
-        "access-link put --gateway 1 --name lan --capacity 100M --endpoint-maximum 60M --short-lease 1 --long-lease 3600",
+        "access-link put --gateway 1 --name lan --capacity 100M --endpoint-maximum 60M --short-lease 600 --long-lease 3600",
     );
     operator.does("metanet create --protocol 41 --name video --admit-up-to 30M --deny 02:00:00:00:01:09");
     operator.does("metanet create --protocol 42 --provider 7 --name voice --by-operator --multipoint");
@@ -62,13 +62,17 @@ fn metalinks_can_use_the_whole_capacity_and_no_more() {
     let shown = operator.does("get capacity");
     assert!(shown.contains("75000001 bit/s") && shown.contains(" 0 bit/s"), "{shown}");
 
-    // The short-term lease of one second is not renewed, and the controller removes it.
+    // A short-term lease of one second is not renewed, and the controller removes it.
+    operator.does("metalink revoke --gateway 1 --mli 3");
+    operator.does("access-link put --gateway 1 --name lan --short-lease 1");
+    let said = operator.does(&third);
+    assert!(said.contains("metalink 4 of gateway 1"), "{said}");
     let table = wait("the short-term lease ends", || {
         let table = operator.does("get metalinks --gateway 1");
         (!table.contains("02:00:00:00:01:03")).then_some(table)
     });
     assert!(table.contains("02:00:00:00:01:01") && table.contains("15000001 bit/s"), "{table}");
-    operator.may_not("metalink renew --gateway 1 --mli 3", &["no such metalink"]);
+    operator.may_not("metalink renew --gateway 1 --mli 4", &["no such metalink"]);
     operator.does("metalink renew --gateway 1 --mli 1");
 
     operator.may_not("metanet delete --protocol 41", &["2 metalinks", "removed first"]);
