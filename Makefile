@@ -6,7 +6,7 @@ help:
 	@echo 'make lab    three gateways, three routers and two clients on this machine'
 	@echo 'make test   the everyday tier: unit, property, simulation, PTF and system tests, with few seeds and small sizes'
 	@echo 'make check  formatting, lints, types, the browser, the other system tests, and tests that need root or other programs'
-	@echo 'make test-long  all seeds and sizes, the package, make compat, and BMv2 and the guests if their tools are installed'
+	@echo 'make test-long  all tests, seeds and sizes, rustdoc, the package, make compat, and BMv2 and the guests if their tools are installed'
 	@echo 'make test-bmv2  PTF, system tests, labs and the differential test on BMv2 (needs simple_switch_grpc on PATH)'
 	@echo 'make test-machines  the package and the guides in Debian guests, with two kernels (needs root, QEMU 8 and cargo-deb)'
 	@echo 'make test-arm64  the first lab, the tests of the pipeline and PTF on arm64 (needs root and QEMU)'

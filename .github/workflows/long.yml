@@ -11,7 +11,7 @@ permissions:
 jobs:
   long:
     runs-on: ubuntu-latest
-    timeout-minutes: 300
+    timeout-minutes: 360
     container:
       image: rust:1.100-bookworm
       # The tests make namespaces and load eBPF programs.

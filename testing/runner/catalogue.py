@@ -11,6 +11,8 @@ from steps import Step, doctests, plain, tap
 from tools import BMV2, PYTHON, ROOT
 
 CORE_PROFILE = ["--pipeline", "bmv2-configs/gateway-core"]
+# A program with a user's file, which must pass the gateway's own tests.
+WITH_USER_FILE = ["--pipeline", "bmv2-configs/examples/acl-core"]
 # The files of p4src/examples/. Each has its tests in ptf-tests/examples/.
 USER_EXAMPLES = ["acl", "all_kinds"]
 
@@ -26,13 +28,12 @@ def ptf(name: str, dmux: Path, options: Sequence[str], needs: Sequence[str] = ()
 
 
 def ptf_of_examples(prefix: str, dmux: Path, needs: Sequence[str] = ()) -> list[Step]:
-    """The tests of each example of a user's file, and the gateway's tests on a program that has such a file."""
+    """The tests of each example of a user's file."""
     steps = []
     for example in USER_EXAMPLES:
         options = ["--pipeline", f"bmv2-configs/examples/{example}-core", "--test-dir", "ptf-tests/examples"]
         steps.append(ptf(f"{prefix}, example {example}", dmux, [*options, f"test_{example}"], needs))
-    with_acl = ["--pipeline", "bmv2-configs/examples/acl-core"]
-    return [*steps, ptf(f"{prefix}, gateway with the example acl", dmux, with_acl, needs)]
+    return steps
 
 
 def everyday(dmux: Path) -> list[Step]:
@@ -45,7 +46,6 @@ def everyday(dmux: Path) -> list[Step]:
         ptf("PTF", dmux, []),
         # The first run tests the machine code, this one the switch's default: the interpreter first.
         ptf("PTF, many flows", dmux, ["--tiered", "--flow-addresses", "16", "test_group"]),
-        ptf("PTF, core profile", dmux, CORE_PROFILE),
         *ptf_of_examples("PTF", dmux),
         Step("PTF, P4Runtime messages", descriptors, plain, prepare=tools.install_ptf),
         Step("documentation", ["cargo", "test", "--doc", "--locked"], doctests, is_computing=True),
@@ -56,7 +56,6 @@ def with_root_or_programs(dmux: Path) -> list[Step]:
     """The steps of `make check` that run dmux."""
     return [
         ptf("PTF, beside tayga", dmux, ["--tayga", "--target", "embedded"], ["root", "tayga"]),
-        ptf("PTF, in the kernel", dmux, ["--kernel", "--target", "embedded"], ["root"]),
         browser(dmux),
     ]
 
@@ -66,7 +65,13 @@ def long_steps(dmux: Path) -> list[Step]:
     package: list[str | Path] = [sys.executable, "deploy/packaging/test.py", "--dmux", dmux]
     needs = ["root", "cargo-deb", mdbook_or_installer(), "debootstrap"]
     for_arm64 = ["root", "micromamba", "aarch64-linux-gnu-gcc", "qemu-system-aarch64", "mmdebstrap"]
+    rustdoc = ["cargo", "doc", "--workspace", "--lib", "--no-deps", "--locked"]
     return [
+        ptf("PTF, core profile", dmux, [*CORE_PROFILE, "--target", "embedded"]),
+        ptf("PTF, in the kernel", dmux, ["--kernel", "--target", "embedded"], ["root"]),
+        ptf("PTF, gateway with the example acl", dmux, [*WITH_USER_FILE, "--target", "embedded"]),
+        browser(dmux),
+        Step("rustdoc", rustdoc, environment={"RUSTDOCFLAGS": "-D warnings"}),
         Step("package", package, plain, needs=[*needs, "systemd-nspawn"]),
         Step("compatibility", [sys.executable, "testing/compat/check.py"]),
         Step("guests", [sys.executable, "testing/machines"], plain, needs=[*needs, "qemu-system-x86_64"]),
@@ -95,6 +100,7 @@ def on_bmv2(dmux: Path, binaries: Sequence[rust.Binary]) -> list[Step]:
         ptf("BMv2: PTF", dmux, [], [BMV2]),
         ptf("BMv2: PTF, core profile", dmux, CORE_PROFILE, [BMV2]),
         *ptf_of_examples("BMv2: PTF", dmux, [BMV2]),
+        ptf("BMv2: PTF, gateway with the example acl", dmux, WITH_USER_FILE, [BMV2]),
         mininet_guide(dmux),
     ]
 
@@ -112,7 +118,6 @@ def lints() -> list[Step]:
     files = tools.python_files()
     ruff: list[str | Path] = [PYTHON, "-m", "ruff", "--config", "testing/python/ruff.toml"]
     mypy: list[str | Path] = [PYTHON, "-m", "mypy", "--config-file", "testing/python/mypy.ini"]
-    rustdoc = ["cargo", "doc", "--workspace", "--lib", "--no-deps", "--locked"]
     typed = [file for file in files if not tools.is_test(file)]
     # One run for each folder, because scripts of different folders may have the same name.
     folders = sorted({file.parent for file in typed})
@@ -128,8 +133,7 @@ def lints() -> list[Step]:
         dashboard("dashboard lints and types", ["run", "check"]),
         Step("Lua lints", ["luacheck", "dmux.lua"], folder=ROOT / "protocols/kit/wireshark", needs=["luacheck"]),
         Step("alert rules", ["promtool", "test", "rules", "deploy/monitoring/alerts_test.yml"], needs=["promtool"]),
-        Step("clippy", ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", *rust.CLIPPY_ARGUMENTS]),
-        Step("rustdoc", rustdoc, environment={"RUSTDOCFLAGS": "-D warnings", **rust.clippy_environment()}),
+        Step("clippy", ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]),
         Step("dependencies", ["cargo", "deny", "--locked", "check", "licenses", "bans"], needs=["cargo-deny"]),
         Step("workflows", ["actionlint", *sorted(ROOT.glob(".github/workflows/*.yml"))], needs=["actionlint"]),
         Step("book, its script", [sys.executable, "deploy/book/test_book.py"]),

@@ -71,11 +71,15 @@ class Plan:
                 together.append(test)
 
         if side_by_side:
-            self.binaries.append(binary.side_by_side(side_by_side))
+            self.binaries.append(binary.side_by_side(side_by_side, is_beside_lints=Tier.CHECK in tiers))
         if together:
-            # Long tests compute more than they wait.
-            threads = rust.CPUS if Tier.LONG in tiers else rust.CPUS * rust.MARKED_TESTS_PER_CPU
-            self.exclusive.append(binary.marked_tests(f"{binary.name}, marked tests", together, threads))
+            # One for each CPU, because many of them start several gateways, and long tests compute.
+            step = binary.marked_tests(f"{binary.name}, marked tests", together, rust.CPUS)
+            # The lints take the CPU time that the system tests leave.
+            if binary.is_busy and Tier.CHECK in tiers:
+                self.binaries.append(step)
+            else:
+                self.exclusive.append(step)
         if alone:
             self.exclusive.append(binary.marked_tests(f"{binary.name}, marked tests, alone", alone, 1))
         if on_bmv2:

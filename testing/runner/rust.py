@@ -16,9 +16,11 @@ from steps import LIBTEST_IGNORED, Counts, Report, Step, libtest
 CPUS = len(os.sched_getaffinity(0))
 # Tests at once, for each CPU, in a binary whose tests mostly wait.
 WAITING_TESTS_PER_CPU = 3
-# The same for the tests of `make check` that need root or programs. Many of them start several gateways.
-MARKED_TESTS_PER_CPU = 2
-CLIPPY_ARGUMENTS = ("-D", "warnings")
+# The same for system tests, many of which start several gateways. With more, a slow machine spends its CPUs on the
+# timers of idle daemons: the tests end no sooner, and commands miss their deadlines.
+SYSTEM_TESTS_PER_CPU = 2
+# The same while the lints run. These take the CPU time that the tests leave, so fewer tests at once cost little.
+SYSTEM_TESTS_PER_CPU_BESIDE_LINTS = 1
 
 
 @dataclass(frozen=True)
@@ -42,9 +44,9 @@ class Binary:
             name, command, libtest, self.folder, environment, is_computing=self.is_computing, is_busy=self.is_busy
         )
 
-    def side_by_side(self, tests: Sequence[str]) -> Step:
+    def side_by_side(self, tests: Sequence[str], is_beside_lints: bool) -> Step:
         """Runs tests that may share the machine with other steps: unmarked ones, and those with the mark "check"."""
-        threads = CPUS if self.is_computing else CPUS * WAITING_TESTS_PER_CPU
+        threads = CPUS * self._tests_per_cpu(is_beside_lints)
         return self.step(self.name, ["--test-threads", str(threads), "--include-ignored", "--exact", *tests])
 
     def marked_tests(self, name: str, tests: Sequence[str], threads: int) -> Step:
@@ -63,18 +65,16 @@ class Binary:
         output = subprocess.check_output([self.path, "--exact", *names], text=True)
         return {name: Mark.parse(reason) for name, reason in LIBTEST_IGNORED.findall(output)}
 
+    def _tests_per_cpu(self, is_beside_lints: bool) -> int:
+        if self.is_computing:
+            return 1
+        if not self.is_busy:
+            return WAITING_TESTS_PER_CPU
+        return SYSTEM_TESTS_PER_CPU_BESIDE_LINTS if is_beside_lints else SYSTEM_TESTS_PER_CPU
+
     def _names(self, *options: str) -> list[str]:
         listed = subprocess.check_output([self.path, "--list", "--format", "terse", *options], text=True)
         return [line.removesuffix(": test") for line in listed.splitlines()]
-
-
-def clippy_environment() -> dict[str, str]:
-    """The variables that `cargo clippy` sets. With them, `cargo doc` does not check every crate a second time."""
-    sysroot = subprocess.check_output(["rustc", "--print", "sysroot"], text=True).strip()
-    return {
-        "RUSTC_WORKSPACE_WRAPPER": str(Path(sysroot, "bin", "clippy-driver")),
-        "CLIPPY_ARGS": "".join(f"{argument}__CLIPPY_HACKERY__" for argument in CLIPPY_ARGUMENTS),
-    }
 
 
 def test_settings(root: Path) -> dict[str, dict[str, list[str]]]:

@@ -6,7 +6,7 @@ import os
 import sys
 import tempfile
 import unittest
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import catalogue
@@ -115,6 +115,10 @@ def selected_tests(*tiers):
     return [step.command[step.command.index("--exact") + 1 :] for step in planned.steps()]
 
 
+def threads_of(step):
+    return int(step.command[step.command.index("--test-threads") + 1])
+
+
 class Tiers(unittest.TestCase):
     def test_the_everyday_tier_has_only_unmarked_tests(self):
         self.assertEqual(selected_tests(Tier.EVERYDAY), [["unmarked"]])
@@ -133,6 +137,23 @@ class Tiers(unittest.TestCase):
         planned.add_tests(BINARY, [Tier.LONG], skip="slo")
         self.assertEqual([test.name for test in planned.left_out], ["it: slow"])
         self.assertEqual(planned.exclusive[0].command[-2:], ["--exact", "needy"])
+
+    def test_system_tests_run_beside_the_lints_and_fewer_at_once(self):
+        system_tests = replace(BINARY, is_busy=True)
+        alone = plan.Plan()
+        alone.add_tests(system_tests, [Tier.EVERYDAY])
+        in_ci = plan.Plan()
+        in_ci.add_tests(system_tests, [Tier.EVERYDAY, Tier.CHECK])
+
+        self.assertEqual([step.name for step in in_ci.binaries], ["it", "it, marked tests"])
+        self.assertEqual(in_ci.exclusive, [])
+        self.assertEqual([threads_of(step) for step in in_ci.binaries], [rust.CPUS, rust.CPUS])
+        self.assertGreater(threads_of(alone.binaries[0]), rust.CPUS)
+
+    def test_other_marked_tests_have_the_machine_to_themselves(self):
+        planned = plan.Plan()
+        planned.add_tests(BINARY, [Tier.EVERYDAY, Tier.CHECK])
+        self.assertEqual([step.name for step in planned.exclusive], ["it, marked tests"])
 
     def test_bmv2_repeats_marked_tests_unless_they_have_needs(self):
         with tempfile.NamedTemporaryFile() as selection:

@@ -15,6 +15,8 @@ export const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
 export const DMUX = process.env.DMUX ?? join(ROOT, "target/debug/dmux");
 /** Timeout of all conditions, long enough for a busy machine. */
 export const PATIENCE_MS = 60_000;
+/** The options of a test that only `make test-long` runs. */
+export const LONG = { skip: process.env.DMUX_TEST_LONG !== "1" && "in `make test-long`" };
 /** Variables that would select the developer's own cluster or browser. */
 const UNSET = ["DMUX_API", "DMUX_CONTEXT", "DMUX_PROMETHEUS", "BROWSER", "DISPLAY", "WAYLAND_DISPLAY"];
 const ENVIRONMENT = Object.fromEntries(Object.entries(process.env).filter(([name]) => !UNSET.includes(name)));

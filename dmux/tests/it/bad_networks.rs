@@ -113,7 +113,7 @@ fn echoed(net: &Network, client: &str, server: &str, address: &'static str) -> T
 }
 
 #[test]
-#[ignore = "needs nft and ethtool and curl"]
+#[ignore = "long, needs nft and ethtool and curl"]
 fn each_protocol_carries_its_longest_packets_through_each_fault() {
     inside(|| {
         let mut net = Network::new("", "desk");

@@ -282,7 +282,7 @@ fn filters_drop_and_count(lab: &Lab) {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn checks_status_counters_and_failover_hold_in_each_row() {
     let _processors = reserve_processors();
     inside(|| {

@@ -224,8 +224,13 @@ fn resources() -> Vec<String> {
     list.split(", ").map(str::to_owned).collect()
 }
 
+/// The words in the first line of a table.
+fn headings(table: &str) -> Vec<&str> {
+    table.lines().next().unwrap_or_default().split_whitespace().collect()
+}
+
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn every_resource_has_all_output_formats() {
     let gateway = support::Gateway::start(1);
     let api = gateway.api.address().to_string();
@@ -233,14 +238,11 @@ fn every_resource_has_all_output_formats() {
     assert!(resources.len() >= 4 && resources.iter().any(|r| r == "routers"), "{resources:?}");
     for resource in resources {
         let show = |format: &str| support::succeed(&["get", &resource, "--api", &api, "-o", format]);
-        let columns = |text: &str| text.lines().next().unwrap_or_default().split_whitespace().count();
         let (narrow, wide) = (show("table"), show("wide"));
-        // Ages in a table may change between two commands.
-        support::wait(&format!("a table of {resource} is what is shown unasked"), || {
-            (show("table") == gateway.run(&format!("get {resource}"))).then_some(())
-        });
-        assert!(columns(&narrow) > 1, "{resource}: {narrow}");
-        assert!(columns(&wide) > columns(&narrow), "{resource}: {wide}");
+        // Only the headings are compared, because ages change between two commands.
+        assert_eq!(headings(&gateway.run(&format!("get {resource}"))), headings(&narrow), "{resource}");
+        assert!(headings(&narrow).len() > 1, "{resource}: {narrow}");
+        assert!(headings(&wide).len() > headings(&narrow).len(), "{resource}: {wide}");
         let document: serde_json::Value = serde_json::from_str(&show("json")).expect("JSON");
         assert!(document.is_array(), "{resource}: {document}");
     }

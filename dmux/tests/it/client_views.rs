@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use crate::support::namespace::{inside, ip};
 use crate::support::sites::{ALL, GROUP, Sites};
-use crate::support::wait;
+use crate::support::{reserve_processors, wait};
 
 const ROUTER: &str = "router --address 10.1.2.2 --protocol 41 --provider 7 --credentials router";
 
@@ -81,8 +81,9 @@ fn causes_are_named_also_after_restarts() {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn a_program_reports_its_problem() {
+    let _processors = reserve_processors();
     inside(|| {
         let sites = Sites::new();
         let _gateways = sites.start();
@@ -106,6 +107,7 @@ fn a_program_reports_its_problem() {
 #[test]
 #[ignore = "check"]
 fn a_majority_that_refuses_a_certificate_is_not_replaced() {
+    let _processors = reserve_processors();
     inside(|| {
         let sites = Sites::new();
         let mut gateways = sites.start();

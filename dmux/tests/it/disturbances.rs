@@ -209,7 +209,7 @@ fn set_blackholes(verb: &str, disturbance: Disturbance, n: usize) {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn connections_survive_a_break_between_gateways_and_restarts_of_their_own_gateway() {
     let _processors = reserve_processors();
     inside(|| {
@@ -222,7 +222,7 @@ fn connections_survive_a_break_between_gateways_and_restarts_of_their_own_gatewa
 
 /// g3 keeps flows to g1 only. It attracts the client again at once, and has to find the other connections at g2.
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn a_gateway_that_returns_finds_the_connections_that_began_without_it() {
     let _processors = reserve_processors();
     inside(|| {

@@ -87,7 +87,7 @@ fn end(net: &mut Network, disturbance: Disturbance) {
 
 /// The long tier takes all disturbances, in the order of `DMUX_TEST_SEED`.
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn connections_survive_disturbances_of_joined_machines() {
     let _processors = reserve_processors();
     inside(|| {

@@ -244,7 +244,7 @@ fn a_controller_that_restarts_finds_its_endpoints_as_they_were() {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn metalinks_survive_the_failure_of_one_of_three_controllers() {
     let mut gateway = Gateway::start_cluster_access();
     let router = gateway.named_router(ROUTER_PORT, "r", 7);

@@ -150,7 +150,7 @@ fn a_deleted_entry_is_shown_and_an_unreachable_switch_proves_nothing() {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn the_router_of_a_client_during_draining_is_read_from_the_switch() {
     let mut gateway = Gateway::start(3);
     let _routers = [gateway.named_router(2, "r2", 7), gateway.named_router(3, "r3", 7)];
@@ -200,7 +200,7 @@ fn metaframe() -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn both_directions_of_a_metalink_and_the_end_of_a_released_one_are_explained() {
     let mut gateway = Gateway::start_cluster_access();
     let _router = gateway.named_router(3, "r3", 7);

@@ -225,7 +225,7 @@ impl Case<'_> {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn each_pair_of_features_serves_a_client() {
     let _processors = reserve_processors();
     inside(|| {

@@ -65,7 +65,7 @@ fn a_switch_that_hangs_is_reported_and_blocks_no_answer() {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn a_controller_that_hangs_is_named_in_answers() {
     let gateway = Gateway::start_cluster_access();
     let api = gateway.api.address().to_string();

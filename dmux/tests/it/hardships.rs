@@ -36,7 +36,7 @@ fn all_hold(hardship: Hardship) {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn tunnels_metalinks_and_groups_hold_at_a_round_trip_of_two_seconds() {
     holds(SwitchKind::Embedded, &WITHOUT_NEEDS, Hardship::RoundTrip(Duration::from_secs(2)), SHORT);
 }

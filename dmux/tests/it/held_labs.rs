@@ -151,7 +151,7 @@ fn the_machines_of_another_lab_outlast_its_demonstration() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long, needs root"]
 fn two_programs_greet_each_other_by_sockets_as_root() {
     let lab = "sudo dmux lab protocols --protocol 254";
     assert!(manual(SOCKETS).contains(lab));
@@ -166,7 +166,7 @@ fn two_programs_greet_each_other_by_sockets_as_root() {
 }
 
 #[test]
-#[ignore = "needs tshark"]
+#[ignore = "long, needs tshark"]
 fn wireshark_dissects_all_headers_in_the_captures_of_the_lab() {
     let _processors = reserve_processors();
     let mut terminal = Terminal::with_lab("dmux lab --dashboard --pcap captures", "", &[]);

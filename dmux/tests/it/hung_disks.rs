@@ -125,7 +125,7 @@ fn a_gateway_serves_reports_and_is_drained_while_its_disk_hangs() {
 }
 
 #[test]
-#[ignore = "needs root and nft and fsfreeze and mkfs.ext4"]
+#[ignore = "long, needs root and nft and fsfreeze and mkfs.ext4"]
 fn a_follower_is_drained_before_it_has_noticed_that_its_disk_hangs() {
     inside_as_root(|| {
         let mut net = Network::new("berlin paris oslo", "");

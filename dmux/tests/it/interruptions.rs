@@ -69,7 +69,7 @@ fn a_killed_leave_is_completed_by_the_next_one() {
 }
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "long, needs strace"]
 fn a_killed_restore_is_completed_by_the_next_one() {
     inside(|| {
         let mut net = backed_up_gateway();

@@ -147,6 +147,7 @@ fn groups_serve_ipv6_clients_through_changes_of_routes_and_restarts() {
 #[test]
 #[ignore = "check"]
 fn reserved_ipv4_prefixes_do_not_match_ipv6_clients() {
+    let _processors = reserve_processors();
     inside(|| {
         let sites = Sites::with(true);
         let _gateways = sites.start();
@@ -184,8 +185,9 @@ fn reserved_ipv4_prefixes_do_not_match_ipv6_clients() {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn a_direct_member_fails_its_check_until_it_listens_on_ipv6() {
+    let _processors = reserve_processors();
     inside(|| {
         let sites = Sites::with(true);
         let _gateways = sites.start();
@@ -205,8 +207,9 @@ fn a_direct_member_fails_its_check_until_it_listens_on_ipv6() {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn a_download_from_a_direct_member_goes_on_through_its_other_gateway() {
+    let _processors = reserve_processors();
     inside(|| {
         let sites = Sites::with(true);
         let mut gateways = sites.start();
@@ -233,8 +236,9 @@ fn a_download_from_a_direct_member_goes_on_through_its_other_gateway() {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn errors_about_a_further_port_reach_the_gateway_of_the_flow() {
+    let _processors = reserve_processors();
     inside(|| {
         let sites = Sites::with(true);
         let _gateways = sites.start();
@@ -264,7 +268,7 @@ fn errors_about_a_further_port_reach_the_gateway_of_the_flow() {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn settings_are_checked_exported_and_applied() {
     let _processors = reserve_processors();
     inside(|| {
@@ -331,6 +335,7 @@ const ROUTER: &str = "router --protocol 41 --provider 7 --address 10.1.2.2 --cre
 const TUNNEL: &str = "client --protocol 41 --socket 127.0.0.1:6000";
 
 #[test]
+#[ignore = "long"]
 fn a_client_takes_the_family_that_works() {
     let _processors = reserve_processors();
     inside(|| {
@@ -373,8 +378,9 @@ fn a_client_takes_the_family_that_works() {
 }
 
 #[test]
-#[ignore = "needs root and tayga and socat"]
+#[ignore = "long, needs root and tayga and socat"]
 fn i3_and_multicast_pass_between_an_ipv6_service_and_a_nat64() {
+    let _processors = reserve_processors();
     inside_as_root(|| {
         let sites = Sites::with(true);
         let _gateways = sites.start();
@@ -455,7 +461,7 @@ fn i3_and_multicast_pass_between_an_ipv6_service_and_a_nat64() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn a_rented_machine_serves_at_its_ipv6_address() {
     inside(|| {
         let mut net = Network::new("berlin paris", "server");
@@ -483,8 +489,9 @@ fn example<'a>(page: &'a str, language: &str) -> &'a str {
 }
 
 #[test]
-#[ignore = "needs root and bird and ping and vtysh"]
+#[ignore = "long, needs root and bird and ping and vtysh"]
 fn frr_and_bird_get_the_prefix_while_its_family_is_healthy() {
+    let _processors = reserve_processors();
     inside_as_root(|| {
         for language in ["frr", "bird"] {
             let folder = tempfile::tempdir().unwrap();

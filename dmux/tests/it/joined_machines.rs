@@ -37,7 +37,7 @@ fn program(net: &Network, name: &str, line: &str) -> Process {
 }
 
 #[test]
-#[ignore = "needs nft and curl"]
+#[ignore = "long, needs nft and curl"]
 fn the_guide_leads_from_one_machine_to_three_gateways() {
     inside(|| {
         let mut net = Network::new("berlin paris oslo", "laptop server");
@@ -268,7 +268,7 @@ fn a_revocation_ends_the_streams_of_an_operator_and_the_calls_of_a_controller() 
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn a_site_later_gets_bgp_and_an_access_lan() {
     inside(|| {
         let mut net = Network::new("", "");

@@ -55,7 +55,7 @@ fn up_changes_only_what_down_undoes() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn up_reports_no_success_from_the_files_of_its_last_run() {
     inside(|| {
         let mut net = Network::new("berlin", "laptop");
@@ -173,7 +173,7 @@ fn a_wrong_clock_and_a_flood_leave_the_token_usable() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn an_interrupted_command_succeeds_at_the_next_try() {
     inside(|| {
         let mut net = Network::new("berlin paris", "laptop");
@@ -197,7 +197,7 @@ fn an_interrupted_command_succeeds_at_the_next_try() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn without_a_quorum_joins_wait_and_joined_machines_are_served() {
     inside(|| {
         let mut net = Network::new("berlin paris oslo", "laptop late");
@@ -223,7 +223,7 @@ fn without_a_quorum_joins_wait_and_joined_machines_are_served() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn the_status_names_a_joined_router_that_has_never_registered() {
     inside(|| {
         let mut net = Network::new("berlin", "attic laptop");

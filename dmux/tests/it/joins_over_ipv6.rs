@@ -23,7 +23,7 @@ fn network(machine: &str) -> Network {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn a_server_without_ipv4_serves_visitors_of_both_families_at_each_gateway() {
     inside(|| {
         let mut net = network("server");
@@ -46,7 +46,7 @@ fn a_server_without_ipv4_serves_visitors_of_both_families_at_each_gateway() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn a_client_joins_at_a_given_address_but_gateways_and_operators_need_ipv4() {
     inside(|| {
         let mut net = network("laptop");
@@ -64,7 +64,7 @@ fn a_client_joins_at_a_given_address_but_gateways_and_operators_need_ipv4() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn a_server_uses_ipv6_only_while_its_ipv4_leads_nowhere() {
     inside(|| {
         let mut net = network("server");

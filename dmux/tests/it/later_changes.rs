@@ -25,7 +25,7 @@ fn open_network(names: &[&str]) -> Network {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn machines_leave_and_start_over() {
     inside(|| {
         let mut net = open_network(&["berlin", "paris", "server"]);
@@ -61,7 +61,7 @@ fn machines_leave_and_start_over() {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn a_server_follows_gateways_that_come_and_go_without_a_restart() {
     inside(|| {
         let mut net = open_network(&["berlin", "paris", "oslo", "server"]);
@@ -98,7 +98,7 @@ fn a_removed_machine_joins_again_with_one_command() {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn a_reinstalled_gateway_is_told_to_remove_its_former_self() {
     inside(|| {
         let mut net = open_network(&["berlin", "paris", "oslo"]);
@@ -121,7 +121,7 @@ fn a_reinstalled_gateway_is_told_to_remove_its_former_self() {
 }
 
 #[test]
-#[ignore = "needs nft and conntrack"]
+#[ignore = "long, needs nft and conntrack"]
 fn one_gateway_of_one_then_of_two_then_of_three_gets_a_new_address() {
     inside(|| {
         let mut net = Network::new("berlin paris oslo", "server");
@@ -158,7 +158,7 @@ fn one_gateway_of_one_then_of_two_then_of_three_gets_a_new_address() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn an_idle_server_is_up_again_just_after_its_gateway_has_rebooted() {
     inside(|| {
         let mut net = Network::new("berlin", "server");
@@ -229,7 +229,7 @@ fn the_only_gateway_is_restored_with_one_command() {
 }
 
 #[test]
-#[ignore = "check"]
+#[ignore = "long"]
 fn a_gateway_keeps_its_machines_whatever_becomes_of_its_name() {
     inside(|| {
         // Each dmux gets this file as /etc/hosts.

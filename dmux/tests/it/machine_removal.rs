@@ -108,7 +108,7 @@ fn the_tokens_of_an_operator_end_with_it_and_other_tokens_stay() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn the_leader_of_two_gateways_is_removed_and_its_name_is_free() {
     inside(|| {
         let mut net = with_gateways("paris", "");
@@ -129,7 +129,7 @@ fn the_leader_of_two_gateways_is_removed_and_its_name_is_free() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn a_removal_needs_a_quorum_before_and_after_and_completes_an_interrupted_one() {
     inside(|| {
         let mut net = with_gateways("paris oslo", "");

@@ -79,7 +79,7 @@ fn a_second_command_does_what_it_says_or_refuses() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn ipv6_that_a_gateway_gets_later_is_used() {
     inside(|| {
         let mut net = Network::new("", "");
@@ -206,7 +206,7 @@ fn a_saved_firewall_loads_at_the_next_boot_and_dmux_starts_beside_it() {
 }
 
 #[test]
-#[ignore = "needs nft and root"]
+#[ignore = "long, needs nft and root"]
 fn a_server_with_a_read_only_etc_starts_and_renews_its_certificate() {
     inside_as_root(|| {
         let mut net = Network::new("berlin", "server visitor");

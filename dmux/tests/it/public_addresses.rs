@@ -23,7 +23,7 @@ fn wait_for_response(address: &str) {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn a_group_answers_at_each_address_that_the_lists_show() {
     inside(|| {
         let mut net = Network::new("berlin paris", "server");

@@ -273,7 +273,7 @@ fn a_metalink_loses_nothing_on_full_lines() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long, needs root"]
 fn metalinks_keep_their_priority_beside_the_kernel_path() {
     let _processors = reserve_processors();
     inside_as_root(fill_lines);

@@ -58,7 +58,7 @@ fn a_server_with_a_public_address_is_visited_and_its_faults_are_named() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn status_shows_what_a_joined_machine_has_and_its_later_faults() {
     inside(|| {
         let mut net = Network::new("berlin", "laptop server");

@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use crate::support::bgp::start_router;
 use crate::support::namespace::{inside, ip};
 use crate::support::shell::words;
-use crate::support::{DMUX, PATIENCE, Process, manual, wait};
+use crate::support::{DMUX, PATIENCE, Process, manual, reserve_processors, wait};
 
 const INSTALLATION: &str = "guide/sites.md";
 const RECOVERY: &str = "guide/outages.md";
@@ -213,6 +213,7 @@ impl Sites {
 
 #[test]
 fn three_sites_start_as_documented_and_a_fourth_joins() {
+    let _processors = reserve_processors();
     inside(|| {
         let mut sites = Sites::new();
         sites.follow(manual(INSTALLATION));
@@ -349,6 +350,7 @@ fn packages_get_a_manual_page_for_each_command_and_completions() {
 #[test]
 #[ignore = "check"]
 fn a_new_cluster_takes_the_newest_commands_at_once_and_names_its_version() {
+    let _processors = reserve_processors();
     inside(|| {
         let mut sites = Sites::new();
         sites.follow(manual(INSTALLATION).split_once("## 3. The upstream routers").expect("a heading").0);

@@ -55,7 +55,7 @@ fn ask_over_ipv6() -> Option<String> {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn another_gateway_of_a_lan_takes_over_in_both_families() {
     inside(|| {
         let mut net = Network::new("", "laptop");
@@ -92,7 +92,7 @@ fn another_gateway_of_a_lan_takes_over_in_both_families() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn a_site_made_by_hand_serves_machines_behind_both_kinds_of_nat() {
     inside(|| {
         let mut net = Network::new("rented", "server laptop");
@@ -137,7 +137,7 @@ fn a_site_made_by_hand_serves_machines_behind_both_kinds_of_nat() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn a_client_and_a_router_move_between_the_addresses_of_gateways() {
     inside(|| {
         let mut net = Network::new("berlin paris oslo router", "laptop");

@@ -170,6 +170,7 @@ async fn no_damage_after_a_kill_loses_a_write_in_silence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn no_damage_after_an_orderly_stop_loses_a_write_in_silence() {
     let (_, stopped) = histories().await;
     damage_every_file(&stopped).await;

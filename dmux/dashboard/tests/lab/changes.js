@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { eventually, rowsOf, says } from "../support.js";
+import { eventually, LONG, rowsOf, says } from "../support.js";
 import { GROUP } from "./views.js";
 
 const MARKUP = `<img src=x onerror="alert(1)"> '&amp; $(id)`;
@@ -37,7 +37,7 @@ export function changes(lab) {
     await page.keyboard.press("Escape");
   }
 
-  test("a router is drained and returned, and its penalty is cleared", () =>
+  test("a router is drained and returned, and its penalty is cleared", LONG, () =>
     lab.visit(async (page, go) => {
       const router = async (name) => (await lab.json("get", "routers")).find((router) => router.name === name);
       await choose(page, go, "routers", "name=r2", "Drain the router");
@@ -52,9 +52,10 @@ export function changes(lab) {
       await eventually(async () => assert((await router("r3")).penalty > 0, "r3 has no penalty"));
       await choose(page, go, "routers", "name=r3", "Clear the penalty");
       await apply(page, "ClearPenalty", /penalty [1-9]\d* → 0/);
-    }));
+    }),
+  );
 
-  test("a member is drained and gets another weight", () =>
+  test("a member is drained and gets another weight", LONG, () =>
     lab.visit(async (page, go) => {
       await choose(page, go, "members", "gateway=2", "Drain the member");
       await apply(page, "DrainMember", /: drained/);
@@ -64,7 +65,8 @@ export function changes(lab) {
       await page.getByRole("textbox", { name: "Weight" }).fill("7");
       await apply(page, "SetMemberWeight", /→ 7/);
       await eventually(async () => assert.equal((await rowsOf(page.locator("#view")))[0].WEIGHT, "7"));
-    }));
+    }),
+  );
 
   test("settings of a group and a metanet are changed, and markup in their names stays text", () =>
     lab.visit(async (page, go) => {
@@ -99,7 +101,7 @@ export function changes(lab) {
       assert.equal(await page.locator("img").count(), 0);
     }));
 
-  test("a gateway is drained on the map, and changes its shape", () =>
+  test("a gateway is drained on the map, and changes its shape", LONG, () =>
     lab.visit(async (page, go) => {
       const shape = (condition) => page.locator(`.gateway.${condition}[data-id="3"] path`).getAttribute("d");
       await go("#/map?gateway=3");
@@ -110,5 +112,6 @@ export function changes(lab) {
       await page.getByRole("button", { name: "Undrain the gateway" }).click();
       await apply(page, "DrainGateway", /draining undone/);
       assert.equal(await shape("healthy"), healthy);
-    }));
+    }),
+  );
 }

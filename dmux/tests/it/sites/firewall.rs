@@ -88,8 +88,9 @@ fn upload(group: IpAddr) -> std::io::Result<String> {
 }
 
 #[test]
-#[ignore = "needs root and nft and ethtool"]
+#[ignore = "long, needs root and nft and ethtool"]
 fn routers_and_groups_work_with_the_listed_ports_and_behind_gro() {
+    let _processors = reserve_processors();
     dmux_lab::testing::inside_as_root(|| {
         let mut sites = Sites::new();
         let server = machine("server", 8);
@@ -158,8 +159,9 @@ fn routers_and_groups_work_with_the_listed_ports_and_behind_gro() {
 }
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn ipv6_clients_are_served_with_the_listed_ports() {
+    let _processors = reserve_processors();
     inside(|| {
         // The client's packets enter at g1, and router and members are at g2.
         let sites = crate::support::sites::Sites::with(true);

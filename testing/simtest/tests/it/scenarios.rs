@@ -82,21 +82,25 @@ fn concurrent_claims_get_exactly_the_capacity() {
 }
 
 #[test]
+#[ignore = "long"]
 fn controllers_on_three_continents_agree_with_default_timing() {
     each(continents_agree);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_partitioned_controller_catches_up_without_an_election() {
     each(a_cut_off_controller_returns);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_that_hangs_is_replaced_and_follows_when_it_goes_on() {
     each(a_leader_hangs);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_that_cannot_be_called_hands_over() {
     each(a_leader_cannot_be_called);
 }
@@ -119,6 +123,7 @@ fn an_endpoint_keeps_its_metalink_without_a_quorum() {
 
 /// The five seeds are the kinds of loss. `DMUX_SIM_MINUTES=1440` makes each last a day.
 #[test]
+#[ignore = "long"]
 fn clients_are_answered_during_a_long_loss_of_the_quorum() {
     each_of(common::seeds(common::first(5)), |seed| {
         let minutes =
@@ -167,11 +172,13 @@ fn clients_of_a_group_recover_quickly_from_failures() {
 }
 
 #[test]
+#[ignore = "long"]
 fn restarts_of_controllers_and_members_change_no_decision_about_flows() {
     each(restarts_change_no_decision);
 }
 
 #[test]
+#[ignore = "long"]
 fn connections_through_a_group_survive_what_direct_ones_survive() {
     each_of(common::seeds(common::first(20)), connections_survive_disturbances);
 }

@@ -7,10 +7,12 @@ mod network;
 
 use self::network::Network;
 use super::{Moment, at_both_moments, sabotage};
+use crate::support::reserve_processors;
 
 #[test]
-#[ignore = "needs nft and bird"]
+#[ignore = "long, needs nft and bird"]
 fn a_blocked_tunnel_for_ipv6_is_named() {
+    let _processors = reserve_processors();
     sabotage(Network::new, Moment::Later, |_| {
         let mut blocks = faults::blocks();
         blocks.retain(|fault| fault.to_string() == "IP protocol 41 from gateways to gateways is blocked");
@@ -19,8 +21,9 @@ fn a_blocked_tunnel_for_ipv6_is_named() {
 }
 
 #[test]
-#[ignore = "needs nft and bird"]
+#[ignore = "long, needs nft and bird"]
 fn an_upstream_router_that_has_never_answered_is_named() {
+    let _processors = reserve_processors();
     sabotage(Network::new, Moment::BeforeTheFirstStart, |network| {
         let mut keys = faults::wrong_keys(network);
         keys.retain(|fault| fault.to_string().starts_with("site.next_hops.upstream.address is"));
@@ -29,8 +32,9 @@ fn an_upstream_router_that_has_never_answered_is_named() {
 }
 
 #[test]
-#[ignore = "needs nft and bird"]
+#[ignore = "long, needs nft and bird"]
 fn a_firewall_in_front_of_a_group_is_named() {
+    let _processors = reserve_processors();
     sabotage(Network::new, Moment::BeforeTheFirstStart, |_| {
         let mut blocks = faults::blocks();
         blocks.retain(|fault| fault.to_string() == "TCP (the group's) from any to IPv6 prefix is blocked");

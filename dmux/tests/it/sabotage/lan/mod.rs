@@ -7,7 +7,7 @@ use self::network::Network;
 use super::{Moment, at_both_moments, sabotage};
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn endpoints_that_hold_leases_and_fall_silent_are_named() {
     sabotage(Network::new, Moment::Later, |_| {
         let mut blocks = faults::blocks_and_links();

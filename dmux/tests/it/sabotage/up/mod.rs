@@ -8,7 +8,7 @@ use self::network::Network;
 use super::{Moment, at_both_moments, sabotage};
 
 #[test]
-#[ignore = "needs nft"]
+#[ignore = "long, needs nft"]
 fn a_public_port_that_the_provider_blocks_is_named() {
     sabotage(Network::new, Moment::Later, |_| {
         let mut blocks = faults::blocks();
