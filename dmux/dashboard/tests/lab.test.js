@@ -1,25 +1,26 @@
 // The dashboard of `dmux lab --dashboard`, in a browser. All tests share one lab, and run in this order.
+//
+// They are in the long tier, because the unoptimised lab with its traffic takes half a core by itself. On a slow machine
+// that leaves the browser almost nothing.
 
 import assert from "node:assert/strict";
-import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, before, describe } from "node:test";
-import { access } from "./lab/access.js";
+import { after, before, describe, test } from "node:test";
 import { changes } from "./lab/changes.js";
 import { charts } from "./lab/charts.js";
 import { failures } from "./lab/failures.js";
 import { legibility } from "./lab/legibility.js";
 import { usability } from "./lab/usability.js";
 import { views } from "./lab/views.js";
-import { ADDRESS, DMUX, dmux, eventually, launch, start, visit } from "./support.js";
+import { ADDRESS, DMUX, dmux, eventually, LONG, launch, recordingBrowser, says, start, visit } from "./support.js";
 
 /** Longer than the lab's own timeout. */
 const START_MS = 330_000;
 
 /** The running lab. Its other fields are set before the first test. */
 const lab = {
-  dir: mkdtempSync(join(tmpdir(), "dmux-dashboard-")),
   /** @param {...string} words */
   dmux: (...words) => dmux([...words, "--api", lab.api]),
   /** @param {...string} words */
@@ -62,15 +63,15 @@ function pidOf(text) {
   return Number(pid ?? assert.fail(`no process has ${text}`));
 }
 
-describe("the lab", () => {
+describe("the lab", LONG, () => {
   before(async () => {
-    const opener = join(lab.dir, "browser");
-    writeFileSync(opener, '#!/bin/sh\necho "$1" >"$0.address"\n', { mode: 0o755 });
+    lab.dir = mkdtempSync(join(tmpdir(), "dmux-dashboard-"));
+    const opener = recordingBrowser(lab.dir);
     const options = ["--hold", "--dashboard", "--keep", join(lab.dir, "lab")];
-    lab.process = start(DMUX, ["lab", ...options], { BROWSER: opener, ...ownLab() });
+    lab.process = start(DMUX, ["lab", ...options], { BROWSER: opener.program, ...ownLab() });
     lab.address = await lab.process.prints(ADDRESS, START_MS);
     lab.api = await lab.process.prints(/dashboard of (\S+),/);
-    lab.opened = await eventually(() => readFileSync(`${opener}.address`, "utf8").match(/(.+)\n/)[1]);
+    lab.opened = await opener.address();
     lab.browser = await launch();
     await eventually(async () => {
       // On a busy machine, routers may have flapped during the lab's steps.
@@ -90,5 +91,8 @@ describe("the lab", () => {
     rmSync(lab.dir, { recursive: true });
   });
 
-  for (const tests of [views, access, usability, legibility, charts, changes, failures]) tests(lab);
+  test("the browser that the lab opens is signed in", () =>
+    visit(lab.browser, lab.opened, (page) => says(page.locator("#status"), /^live/)));
+
+  for (const tests of [views, usability, legibility, charts, changes, failures]) tests(lab);
 });

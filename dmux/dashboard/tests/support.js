@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { delimiter, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -15,7 +15,7 @@ export const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
 export const DMUX = process.env.DMUX ?? join(ROOT, "target/debug/dmux");
 /** Timeout of all conditions, long enough for a busy machine. */
 export const PATIENCE_MS = 60_000;
-/** The options of a test that only `make test-long` runs. */
+/** The options of tests that only `make test-long` runs. */
 export const LONG = { skip: process.env.DMUX_TEST_LONG !== "1" && "in `make test-long`" };
 /** Variables that would select the developer's own cluster or browser. */
 const UNSET = ["DMUX_API", "DMUX_CONTEXT", "DMUX_PROMETHEUS", "BROWSER", "DISPLAY", "WAYLAND_DISPLAY"];
@@ -100,6 +100,16 @@ export async function freePorts(count) {
     await new Promise((resolve) => server.close(resolve));
   }
   return ports;
+}
+
+/**
+ * A program for the variable BROWSER, which only records the address that it is to open.
+ * @param {string} dir
+ */
+export function recordingBrowser(dir) {
+  const program = join(dir, "browser");
+  writeFileSync(program, '#!/bin/sh\necho "$1" >"$0.address"\n', { mode: 0o755 });
+  return { program, address: () => eventually(() => readFileSync(`${program}.address`, "utf8").match(/(.+)\n/)[1]) };
 }
 
 export function launch() {

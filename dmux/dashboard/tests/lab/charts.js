@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { ADDRESS, DMUX, dmux, eventually, freePorts, LONG, onPath, rowsOf, says, start, visit } from "../support.js";
+import { ADDRESS, DMUX, dmux, eventually, freePorts, onPath, rowsOf, says, start, visit } from "../support.js";
 import { GROUP } from "./views.js";
 
 /** The latest value of each series of a chart, from its legend. */
@@ -54,7 +54,7 @@ export function charts(lab) {
 
   const prometheus = onPath("prometheus");
   test("Prometheus, by HTTPS, supplies a longer history", {
-    skip: LONG.skip || (!prometheus && "no prometheus on PATH"),
+    skip: !prometheus && "no prometheus on PATH",
   }, async (t) => {
     const path = (name) => join(lab.dir, name);
     const targets = (await lab.process.prints(/Prometheus can scrape (.*)\n/)).split(" ");

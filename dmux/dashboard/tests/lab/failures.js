@@ -2,10 +2,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ADDRESS, DMUX, eventually, LONG, says, start, visit } from "../support.js";
+import { ADDRESS, DMUX, eventually, says, start, visit } from "../support.js";
 
 export function failures(lab) {
-  test("the map shows a switch that hangs, without a reload", LONG, () =>
+  test("the map shows a switch that hangs, without a reload", () =>
     lab.visit(async (page, go) => {
       await go("#/map?gateway=3");
       await page.locator('.gateway.healthy[data-id="3"]').waitFor();
@@ -20,10 +20,9 @@ export function failures(lab) {
       });
       await page.locator('.gateway.healthy[data-id="3"]').waitFor();
       await eventually(async () => assert.doesNotMatch(await page.locator(".findings").innerText(), /switch-down/));
-    }),
-  );
+    }));
 
-  test("the page says that its data is old while its controller hangs", LONG, () =>
+  test("the page says that its data is old while its controller hangs", () =>
     lab.visit(async (page) => {
       await says(page.locator("#status"), /^live: /);
       await lab.whileStopped("controller1.toml", async () => {
@@ -33,10 +32,9 @@ export function failures(lab) {
       });
       await says(page.locator("#status"), /^live: /);
       assert(await page.locator("#alert").isHidden());
-    }),
-  );
+    }));
 
-  test("the page says that the dashboard has ended, and goes on after its restart", LONG, async (t) => {
+  test("the page says that the dashboard has ended, and goes on after its restart", async (t) => {
     const dashboard = (port) => {
       const started = start(DMUX, ["dashboard", "--api", lab.api, "--port", port]);
       t.after(started.stop);

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { randomMap } from "../networks.js";
-import { LONG, overprints } from "../support.js";
+import { overprints } from "../support.js";
 
 /** Numbers of gateways. Each is also its network's seed. */
 const SMALL = [1, 2, 3, 4, 5, 6, 9, 12];
@@ -11,7 +11,7 @@ const LARGE = [13, 40];
 
 export function legibility(lab) {
   for (const width of [360, 1280]) {
-    test(`${width} pixels wide: no text of the map covers another, and a small map has all names`, LONG, () =>
+    test(`${width} pixels wide: no text of the map covers another, and a small map has all names`, () =>
       lab.visit(
         async (page) => {
           let map;
@@ -39,8 +39,7 @@ export function legibility(lab) {
           await page.unrouteAll({ behavior: "ignoreErrors" });
         },
         { viewport: { width, height: 740 } },
-      ),
-    );
+      ));
   }
 }
 

@@ -6,7 +6,7 @@ import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import axe from "axe-core";
-import { eventually, LONG, ROOT, rowsOf, says } from "../support.js";
+import { eventually, ROOT, rowsOf, says } from "../support.js";
 
 /** The address of each view, and an element that appears when it has its data. */
 const VIEWS = [
@@ -41,7 +41,7 @@ async function assertAccessible(page, what) {
 }
 
 export function usability(lab) {
-  test("each view works by keyboard alone", LONG, () =>
+  test("each view works by keyboard alone", () =>
     lab.visit(async (page) => {
       const { keyboard } = page;
       const press = async (role, name) => {
@@ -87,8 +87,7 @@ export function usability(lab) {
 
       await press("link", "Charts");
       await tabTo(page, page.getByLabel("Time span"));
-    }),
-  );
+    }));
 
   for (const [colorScheme, width] of [
     ["light", 360],
@@ -96,7 +95,7 @@ export function usability(lab) {
     ["light", 1280],
     ["dark", 1280],
   ]) {
-    test(`${colorScheme}, ${width} pixels wide: each view fits and meets WCAG AA`, LONG, () =>
+    test(`${colorScheme}, ${width} pixels wide: each view fits and meets WCAG AA`, () =>
       lab.visit(
         async (page, go) => {
           const ground = await page.evaluate(() => getComputedStyle(document.documentElement).backgroundColor);
@@ -113,11 +112,10 @@ export function usability(lab) {
           await assertAccessible(page, "a dialog");
         },
         { colorScheme, viewport: { width, height: 740 } },
-      ),
-    );
+      ));
   }
 
-  test("a page that stays open does not grow", LONG, (t) =>
+  test("a page that stays open does not grow", (t) =>
     lab.visit(async (page, go) => {
       // Refreshes without pauses: the long polls end at once, and so do short timers.
       await page.evaluate(() => {
@@ -155,8 +153,7 @@ export function usability(lab) {
         assert(growth[0] - more < 40 && growth[1] < 10 && growth[2] < 2_000_000, `nodes, listeners, bytes: ${growth}`);
         t.diagnostic(`growth in ${REFRESHES} refreshes, nodes, listeners, bytes: ${growth}`);
       });
-    }),
-  );
+    }));
 
   test("the README's screenshot shows these pages", () =>
     lab.visit(

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { eventually, LONG, rowsOf, says, visit } from "../support.js";
+import { eventually, rowsOf, says, visit } from "../support.js";
 
 export const GROUP = "198.51.100.20:7/udp";
 const NAMES = ["berlin", "paris", "oslo"];
@@ -83,7 +83,7 @@ export function views(lab) {
       await says(page.locator("#status"), /^live/);
     }));
 
-  test("a click on a gateway shows its routers, members and access LANs", LONG, () =>
+  test("a click on a gateway shows its routers, members and access LANs", () =>
     lab.visit(async (page) => {
       for (const [id, name, title, resource, at] of [
         [2, "paris", "Protocol routers", "routers", (o) => o.gateway],
@@ -103,10 +103,9 @@ export function views(lab) {
           );
         });
       }
-    }),
-  );
+    }));
 
-  test("each list has the objects of `dmux get -o json`", LONG, async () => {
+  test("each list has the objects of `dmux get -o json`", async () => {
     await lab.dmux("prefix", "create", "100.64.0.0/24", "--gateways", "1,2", "--registration", "100.64.0.2");
     await lab.dmux("revoke", "--fingerprint", "ab".repeat(32), "--note", "a test");
     await lab.dmux("entry", "set", "--multicast-group", "16384", "--ports", "1");
@@ -139,7 +138,7 @@ export function views(lab) {
     });
   });
 
-  test("a list is filtered by typing and sorted by a click, and its address has both", LONG, () =>
+  test("a list is filtered by typing and sorted by a click, and its address has both", () =>
     lab.visit(async (page, go) => {
       const shows = (expected) =>
         eventually(async () => {
@@ -157,10 +156,9 @@ export function views(lab) {
       await shows("2,1,12,11");
       await page.getByLabel("Filter").fill("no such port");
       await says(page.locator(".count"), /^none \(\d+ without the filter\)/);
-    }),
-  );
+    }));
 
-  test("the view Trace opens with a working example of each kind, and completes the fields of a link", LONG, () =>
+  test("the view Trace opens with a working example of each kind, and completes the fields of a link", () =>
     lab.visit(async (page, go) => {
       const reaches = async (hop, address) => {
         await says(page.locator(".hops li").last(), hop);
@@ -175,10 +173,9 @@ export function views(lab) {
       await reaches(/^router r\d/, /metalink=\d+&gateway=1$/);
       await go("#/trace?gateway=3");
       await reaches(/^router r4/, /protocol=41&gateway=3$/);
-    }),
-  );
+    }));
 
-  test("an example does not overwrite what the user has typed meanwhile", LONG, () =>
+  test("an example does not overwrite what the user has typed meanwhile", () =>
     lab.visit(async (page, go) => {
       let resolve;
       const typed = new Promise((resolved) => {
@@ -193,8 +190,7 @@ export function views(lab) {
       await page.getByLabel("Protocol", { exact: true }).fill("41");
       await page.getByRole("button", { name: "Trace", exact: true }).click();
       await says(page.locator(".hops"), /client 203.0.113.96/);
-    }),
-  );
+    }));
 
   test("a trace has the stages and the rejected routers of `dmux explain`, and its link opens elsewhere", () =>
     lab.visit(
@@ -230,7 +226,7 @@ export function views(lab) {
       { permissions: ["clipboard-read", "clipboard-write"] },
     ));
 
-  test("groups and metalinks are traced, too, and invalid input has a reason", LONG, () =>
+  test("groups and metalinks are traced, too, and invalid input has a reason", () =>
     lab.visit(async (page, go) => {
       await go("#/trace");
       await page.getByLabel("Packet to").selectOption("group");
@@ -258,6 +254,5 @@ export function views(lab) {
         await go(`#/trace?${query}`);
         await says(page.locator(".trace"), reason);
       }
-    }),
-  );
+    }));
 }

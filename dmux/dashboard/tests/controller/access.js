@@ -2,11 +2,9 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { writeFileSync } from "node:fs";
 import { createServer, request } from "node:http";
-import { join } from "node:path";
 import { test } from "node:test";
-import { ADDRESS, DMUX, dmux, eventually, freePorts, rowsOf, says, start, visit } from "../support.js";
+import { ADDRESS, DMUX, dmux, eventually, rowsOf, says, start, visit } from "../support.js";
 
 const DRAIN = JSON.stringify({ command: "gateway drain", options: [], operands: ["1"] });
 
@@ -23,25 +21,25 @@ async function post(address, name, body, headers = {}) {
   return { status: response.statusCode, ...JSON.parse((await response.toArray()).join("")) };
 }
 
-export function access(lab) {
+export function access(cluster) {
   test("the browser that is opened signs in once, and no other one does without the token", async () => {
-    assert(!lab.opened.includes(new URL(lab.address).hash.split("=")[1]));
-    await visit(lab.browser, lab.opened, async (page) => {
+    assert(!cluster.opened.includes(new URL(cluster.address).hash.split("=")[1]));
+    await visit(cluster.browser, cluster.opened, async (page) => {
       await says(page.locator("#status"), /^live/);
       assert.equal(new URL(page.url()).hash, "#/map");
     });
-    for (const address of [lab.opened, new URL(lab.address).origin, `${lab.address}x`]) {
-      await visit(lab.browser, address, async (page) => {
+    for (const address of [cluster.opened, new URL(cluster.address).origin, `${cluster.address}x`]) {
+      await visit(cluster.browser, address, async (page) => {
         await says(page.getByRole("alert"), /not signed in: open the address/);
-        await page.goto(lab.address);
+        await page.goto(cluster.address);
         await says(page.locator("#status"), /^live/);
       });
     }
   });
 
   test("Host, Origin, token and size of a request are checked", async () => {
-    const status = async (...parts) => (await post(lab.address, ...parts)).status;
-    const { origin, port } = new URL(lab.address);
+    const status = async (...parts) => (await post(cluster.address, ...parts)).status;
+    const { origin, port } = new URL(cluster.address);
     assert.equal(await status("about", "{}", { origin }), 200);
     assert.equal(await status("dry-run", DRAIN, { host: `rebound.example:${port}` }), 403);
     assert.equal(await status("dry-run", DRAIN, { origin: "http://127.0.0.1:1" }), 403);
@@ -49,20 +47,20 @@ export function access(lab) {
     assert.equal(await status("dry-run", "{"), 400);
     assert.equal(await status("about", " ".repeat(65_537)), 400);
     assert.equal(await status("nothing", "{}"), 404);
-    assert.match((await post(lab.address, "apply", '{"confirmation":""}')).error, /make a new one/);
+    assert.match((await post(cluster.address, "apply", '{"confirmation":""}')).error, /make a new one/);
   });
 
   test("another site in the browser changes nothing, even with the token, and cannot frame the page", async () => {
     const site = createServer((_, response) => response.end("<!doctype html><title>elsewhere</title>"));
     await once(site.listen(0, "127.0.0.1"), "listening");
     const { confirmation } = await eventually(async () => {
-      const answer = await post(lab.address, "dry-run", DRAIN);
+      const answer = await post(cluster.address, "dry-run", DRAIN);
       assert.equal(answer.status, 200, answer.error);
       return answer;
     });
-    const { origin, hash } = new URL(lab.address);
+    const { origin, hash } = new URL(cluster.address);
     try {
-      await lab.visit(async (page) => {
+      await cluster.visit(async (page) => {
         const other = await page.context().newPage();
         await other.goto(`http://127.0.0.1:${site.address().port}/`);
         const attempt = async ([origin, token, body]) => {
@@ -83,55 +81,27 @@ export function access(lab) {
     } finally {
       site.close();
     }
-    assert(!(await lab.json("get", "changes")).some(({ call }) => call === "DrainGateway"));
+    assert(!(await cluster.json("get", "changes")).some(({ call }) => call === "DrainGateway"));
   });
 
   test("an operator has the role of the context's certificate, and is named in the audit log", async (t) => {
-    const path = (name) => join(lab.dir, name);
-    const env = { DMUX_CONTEXTS: path("contexts.toml") };
-    const [raft, local, remote, p4runtime] = (await freePorts(4)).map((port) => `127.0.0.1:${port}`);
-    const ca = ["--ca", path("operators")];
-    await dmux(["ca", "init", "--out", path("operators")]);
-    await dmux(["ca", "controller", ...ca, "--host", "127.0.0.1", "--name", "rome", "--out", path("shown")]);
-    writeFileSync(
-      path("rome.toml"),
-      `node = 1
-data = "rome"
-authority = "lab/authority/ca.crt"
-[gateway]
-id = 1
-name = "rome"
-address = "192.0.2.1"
-[cluster]
-listen = "${raft}"
-members.1 = "${raft}"
-[api]
-listen = "${local}"
-[api.remote]
-listen = "${remote}"
-cert = "shown/controller.crt"
-key = "shown/controller.key"
-ca = "operators/ca.crt"
-[switch]
-p4runtime = "${p4runtime}"
-[[site.ports]]
-number = 1
-role = "wan"
-mac = "02:00:00:00:00:01"
-[dmux]
-prefix = "198.51.100.0/24"
-registration = "198.51.100.2"
-services.1 = "198.51.100.1"
-`,
-    );
-    const controller = start(DMUX, ["controller", "--bootstrap", "--config", path("rome.toml")]);
-    t.after(controller.stop);
-    await controller.prints(/owns its switch/);
-    await dmux(["metanet", "create", "41", "--name", "video", "--by-owner", "--api", local]);
+    const env = { DMUX_CONTEXTS: cluster.path("contexts.toml") };
     const addresses = {};
     for (const [name, role] of Object.entries({ alice: "read", bob: "operate" })) {
-      await dmux(["ca", "operator", ...ca, "--role", role, "--name", name, "--out", path(name)]);
-      await dmux(["context", "create", name, "--api", remote, "--credentials", path(name)], env);
+      const credentials = cluster.path(name);
+      await dmux([
+        "ca",
+        "operator",
+        "--ca",
+        cluster.path("operators"),
+        "--role",
+        role,
+        "--name",
+        name,
+        "--out",
+        credentials,
+      ]);
+      await dmux(["context", "create", name, "--api", cluster.remoteApi, "--credentials", credentials], env);
       await dmux(["context", "use", name], env);
       const dashboard = start(DMUX, ["dashboard", "--port", "0"], env);
       t.after(dashboard.stop);
@@ -139,14 +109,14 @@ services.1 = "198.51.100.1"
     }
 
     // Her dashboard keeps her context, although his is now the current one.
-    await visit(lab.browser, addresses.alice, async (page, go) => {
+    await visit(cluster.browser, addresses.alice, async (page, go) => {
       await says(page.locator("#operator"), /^alice \(read\) at 127/);
       await go("#/map?gateway=1");
       assert(await page.getByRole("button", { name: "Drain the gateway (requires the role operate)" }).isDisabled());
     });
     assert.match((await post(addresses.alice, "dry-run", DRAIN)).error, /"alice" has the role read/);
 
-    await visit(lab.browser, addresses.bob, async (page, go) => {
+    await visit(cluster.browser, addresses.bob, async (page, go) => {
       await go("#/lists?of=metanets");
       await page.locator(".scroller tbody button").click();
       assert(await page.getByRole("button", { name: "Change the metanet (requires the role admin)" }).isDisabled());
