@@ -19,14 +19,15 @@ use tonic::transport::{Channel, Endpoint};
 pub const PATIENCE: Duration = Duration::from_secs(15);
 /// The same if it waits for switches that load the program, which takes seconds on a busy machine.
 pub const LOAD_PATIENCE: Duration = Duration::from_secs(90);
-/// Timeout of a query that the controller answers by itself.
+/// Timeout of connecting, and of most queries.
 const ANSWER: Duration = Duration::from_secs(2);
 
 /// A controller's API.
 #[derive(Debug, Clone)]
 pub struct Operator {
     channel: Channel,
-    /// For calls that wait for a switch or for other controllers, whose own deadlines exceed [`ANSWER`].
+    /// For calls in which the controller may wait longer than [`ANSWER`] for its switch or for other controllers. They
+    /// time out after [`PATIENCE`].
     patient_channel: Channel,
 }
 
@@ -109,7 +110,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_explanation_and_a_drain_may_take_longer_than_two_queries() {
+    async fn an_explanation_and_a_drain_outlast_the_timeouts_of_two_queries() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let operator = Operator::new(silent.local_addr().unwrap()).unwrap();
         let two_queries = async { [operator.nodes().await.is_err(), operator.nodes().await.is_err()] };
