@@ -1,12 +1,24 @@
 // The dashboard of one controller without a switch, in a browser. All tests share it, and run in this order.
 
+import assert from "node:assert/strict";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, before, describe } from "node:test";
+import { after, before, describe, test } from "node:test";
 import { access } from "./controller/access.js";
 import { GROUP, settings } from "./controller/settings.js";
-import { ADDRESS, DMUX, dmux, freePorts, launch, recordingBrowser, start, visit } from "./support.js";
+import {
+  ADDRESS,
+  DMUX,
+  dmux,
+  eventually,
+  freePorts,
+  launch,
+  recordingBrowser,
+  rowsOf,
+  start,
+  visit,
+} from "./support.js";
 
 /** The cluster of that controller. Its other fields are set before the first test. */
 const cluster = {
@@ -22,10 +34,10 @@ const cluster = {
 
 async function startController() {
   const operators = cluster.path("operators");
-  const shown = cluster.path("shown");
+  const remote = cluster.path("remote");
   await dmux(["ca", "init", "--out", cluster.path("authority")]);
   await dmux(["ca", "init", "--out", operators]);
-  await dmux(["ca", "controller", "--ca", operators, "--host", "127.0.0.1", "--name", "rome", "--out", shown]);
+  await dmux(["ca", "controller", "--ca", operators, "--host", "127.0.0.1", "--name", "rome", "--out", remote]);
 
   const [raft, api, remoteApi, p4runtime] = (await freePorts(4)).map((port) => `127.0.0.1:${port}`);
   const config = `node = 1
@@ -42,8 +54,8 @@ members.1 = "${raft}"
 listen = "${api}"
 [api.remote]
 listen = "${remoteApi}"
-cert = "shown/controller.crt"
-key = "shown/controller.key"
+cert = "remote/controller.crt"
+key = "remote/controller.key"
 ca = "operators/ca.crt"
 [switch]
 p4runtime = "${p4runtime}"
@@ -61,6 +73,7 @@ services.1 = "198.51.100.1"
   cluster.api = api;
   cluster.remoteApi = remoteApi;
   cluster.controller = start(DMUX, ["controller", "--bootstrap", "--config", cluster.path("rome.toml")]);
+  // The cluster has given it the right to program its switch, which need not answer for that.
   await cluster.controller.prints(/owns its switch/);
 }
 
@@ -83,6 +96,13 @@ describe("one controller", () => {
     await cluster.controller?.stop();
     rmSync(cluster.dir, { recursive: true });
   });
+
+  test("the view Charts has its charts, and the state of the certificates", () =>
+    cluster.visit(async (page) => {
+      await page.getByRole("link", { name: "Charts" }).click();
+      await page.locator("[data-chart=packets]").waitFor();
+      await eventually(async () => assert.match((await rowsOf(page.locator("#view")))[0].STATE, /^valid for \d+ days/));
+    }));
 
   for (const tests of [access, settings]) tests(cluster);
 });

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { eventually, says } from "./support.js";
 
-/** Opens the form of an action on a list's first row that matches a filter. */
+/** Opens the form of an action on the only row of a list that matches a filter. */
 export async function choose(page, go, resource, filter, action) {
   await go(`#/lists?of=${resource}&filter=${filter}`);
   await says(page.locator(".count"), /^1 to 1 of 1/);

@@ -108,7 +108,7 @@ fn the_tokens_of_an_operator_end_with_it_and_other_tokens_stay() {
 }
 
 #[test]
-#[ignore = "long, needs nft"]
+#[ignore = "needs nft"]
 fn the_leader_of_two_gateways_is_removed_and_its_name_is_free() {
     inside(|| {
         let mut net = with_gateways("paris", "");

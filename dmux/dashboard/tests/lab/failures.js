@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ADDRESS, DMUX, eventually, says, start, visit } from "../support.js";
+import { eventually, says } from "../support.js";
 
 export function failures(lab) {
   test("the map shows a switch that hangs, without a reload", () =>
@@ -33,27 +33,4 @@ export function failures(lab) {
       await says(page.locator("#status"), /^live: /);
       assert(await page.locator("#alert").isHidden());
     }));
-
-  test("the page says that the dashboard has ended, and goes on after its restart", async (t) => {
-    const dashboard = (port) => {
-      const started = start(DMUX, ["dashboard", "--api", lab.api, "--port", port]);
-      t.after(started.stop);
-      return started;
-    };
-    const first = dashboard("0");
-    const address = await first.prints(ADDRESS);
-    const { port } = new URL(address);
-    await dashboard(port).prints(/cannot be used; give another one with --port/);
-    await visit(lab.browser, address, async (page) => {
-      await says(page.locator("#status"), /^live: /);
-      assert.equal(await first.stop(), 0);
-      await says(page.getByRole("alert"), /^The data is old: `dmux dashboard` does not respond/);
-      const again = await dashboard(port).prints(ADDRESS);
-      await says(page.getByRole("alert"), /not signed in/);
-      // The new address in another tab signs this one in, too.
-      await (await page.context().newPage()).goto(again);
-      await page.bringToFront();
-      await eventually(async () => assert.match(await page.locator("#status").innerText(), /^live: /));
-    });
-  });
 }
