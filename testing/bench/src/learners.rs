@@ -160,41 +160,105 @@ async fn measure(most: usize) -> Result<()> {
         }
         let joined = (wanted - before).max(1) as f64;
         let join = (thread_cpu_time()? - began).as_secs_f64() * 1e3 / joined;
+
         tokio::time::sleep(PAUSE * 10).await;
-        let count = || (net.calls.load(Ordering::Relaxed), net.bytes.load(Ordering::Relaxed));
-        // CPU time of heartbeats, which is subtracted.
-        let (idle, from) = (thread_cpu_time()?, count());
-        tokio::time::sleep(PAUSE * CHANGES).await;
-        let (idle, calls) = (thread_cpu_time()? - idle, count().0 - from.0);
-        let idle_bytes = count().1 - from.1;
+        let idle = usage_during(&net, stay_idle()).await?;
+
         let leader = stores.iter().find(|store| store.status().role == Role::Leader).context("nobody leads")?;
-        let since =
-            || leader.status().applied.zip(leader.status().snapshot).map(|(applied, snapshot)| applied - snapshot);
-        for n in 0.. {
-            if since().is_some_and(|entries| entries + u64::from(CHANGES) < SNAPSHOT_EVERY) {
-                break;
-            }
-            leader.propose(Put { key: format!("{wanted}.{n}").into_bytes(), value: Vec::new() }, WITHIN).await?;
-            tokio::time::sleep(PAUSE).await;
-        }
-        let (busy, from, real) = (thread_cpu_time()?, count(), Instant::now());
-        for n in 0..CHANGES {
-            let key = format!("{wanted}.{n}").into_bytes();
-            leader.propose(Put { key, value: vec![b'x'; BYTES] }, WITHIN).await?;
-            tokio::time::sleep(PAUSE).await;
-        }
-        let (busy, changes) = (thread_cpu_time()? - busy, f64::from(CHANGES));
-        let each = |all: u64, idle: u64| all.saturating_sub(idle) as f64 / changes;
-        let seconds = (PAUSE * CHANGES).as_secs_f64();
+        pass_a_near_snapshot(leader, wanted).await?;
+        let real = Instant::now();
+        let busy = usage_during(&net, make_changes(leader, wanted)).await?;
+
+        let of_changes = busy.beyond(&idle);
+        let changes = f64::from(CHANGES);
         println!(
             "{wanted:8}  {join:17.1}  {:15.0}  {:5.0}  {:9.1}  {:21.0}  {:9.1}   ({:.0} s)",
-            each(count().0 - from.0, calls),
-            each(count().1 - from.1, idle_bytes) / 1e3,
-            busy.saturating_sub(idle).as_secs_f64() * 1e3 / changes,
-            calls as f64 / seconds,
-            idle.as_secs_f64() * 1e3 / seconds,
+            of_changes.calls / changes,
+            of_changes.bytes / changes / 1e3,
+            of_changes.cpu_ms / changes,
+            idle.calls / idle.seconds,
+            idle.cpu_ms / idle.seconds,
             real.elapsed().as_secs_f64(),
         );
     }
     Ok(())
+}
+
+async fn stay_idle() -> Result<()> {
+    tokio::time::sleep(PAUSE * CHANGES).await;
+    Ok(())
+}
+
+/// Adds entries until the measured changes fit before the next snapshot.
+async fn pass_a_near_snapshot(leader: &Store<Map>, learners: usize) -> Result<()> {
+    for n in 0.. {
+        let status = leader.status();
+        let entries = status.applied.zip(status.snapshot).map(|(applied, snapshot)| applied - snapshot);
+        if entries.is_some_and(|entries| entries + u64::from(CHANGES) < SNAPSHOT_EVERY) {
+            break;
+        }
+        leader.propose(Put { key: format!("{learners}.{n}").into_bytes(), value: Vec::new() }, WITHIN).await?;
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+async fn make_changes(leader: &Store<Map>, learners: usize) -> Result<()> {
+    for n in 0..CHANGES {
+        let key = format!("{learners}.{n}").into_bytes();
+        leader.propose(Put { key, value: vec![b'x'; BYTES] }, WITHIN).await?;
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// What the cluster has used in a period of simulated time.
+#[derive(Debug, PartialEq)]
+struct Usage {
+    seconds: f64,
+    calls: f64,
+    bytes: f64,
+    cpu_ms: f64,
+}
+
+impl Usage {
+    /// This usage without that of an idle cluster in the same time. The two periods differ in length, because each
+    /// change waits for a round trip.
+    fn beyond(&self, idle: &Self) -> Self {
+        let periods = self.seconds / idle.seconds;
+        Self {
+            seconds: self.seconds,
+            calls: self.calls - idle.calls * periods,
+            bytes: self.bytes - idle.bytes * periods,
+            cpu_ms: self.cpu_ms - idle.cpu_ms * periods,
+        }
+    }
+}
+
+async fn usage_during(net: &Net, work: impl Future<Output = Result<()>>) -> Result<Usage> {
+    let began = tokio::time::Instant::now();
+    let calls = net.calls.load(Ordering::Relaxed);
+    let bytes = net.bytes.load(Ordering::Relaxed);
+    let cpu = thread_cpu_time()?;
+
+    work.await?;
+
+    Ok(Usage {
+        seconds: began.elapsed().as_secs_f64(),
+        calls: (net.calls.load(Ordering::Relaxed) - calls) as f64,
+        bytes: (net.bytes.load(Ordering::Relaxed) - bytes) as f64,
+        cpu_ms: (thread_cpu_time()? - cpu).as_secs_f64() * 1e3,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn heartbeats_are_subtracted_for_the_whole_length_of_the_changes() {
+        let idle = Usage { seconds: 8.0, calls: 80.0, bytes: 800.0, cpu_ms: 16.0 };
+        let busy = Usage { seconds: 10.0, calls: 140.0, bytes: 3000.0, cpu_ms: 25.0 };
+        assert_eq!(busy.beyond(&idle), Usage { seconds: 10.0, calls: 40.0, bytes: 2000.0, cpu_ms: 5.0 });
+    }
 }
