@@ -67,7 +67,8 @@ pub struct Network {
     pub daemons: Vec<Daemon>,
     /// Those of [`DIRECTORIES`], or none.
     pub disks: Vec<Disk>,
-    _bird: Process,
+    /// `None` only during its restart.
+    bird: Option<Process>,
     pub sites: Sites,
 }
 
@@ -78,7 +79,7 @@ impl Network {
         for n in ALL {
             sites.edit(n, |text| text + "bfd_ms = 1000\n");
         }
-        let _bird = start_bird(&sites);
+        let bird = Some(start_bird(&sites));
         sysctl(HERE, "ipv6/conf/all/keep_addr_on_down", "1").unwrap();
 
         let dmux = sabotaged_dmux();
@@ -108,7 +109,7 @@ impl Network {
             arguments,
             ..daemon("the server".into(), Machine::Server, "")
         });
-        Self { daemons, disks: Vec::new(), _bird, sites }
+        Self { daemons, disks: Vec::new(), bird, sites }
     }
 
     /// With a disk for each of [`DIRECTORIES`]. The switches save their registers, as the package's unit has them do.
@@ -188,6 +189,19 @@ impl Setup for Network {
     /// One fault after the other makes the router count as flapping. The command fails if it has no penalty.
     fn forgive(&self) {
         self.sites.output(UNTOUCHED_SITE, "router clear-penalty 10.1.2.2:51700");
+    }
+
+    /// BIRD can stay in the state `flush` after a gateway has restarted without IPv6; see docs/guide/routing.md.
+    fn restart_stuck_programs(&mut self) {
+        let mut birdc = Command::new("birdc");
+        birdc.args(["-s", "bird.ctl", "show", "protocols"]).current_dir(self.sites.folder.path());
+        let protocols = dmux_lab::outcome(&mut birdc).unwrap().text;
+
+        if protocols.split_whitespace().any(|word| word == "flush") {
+            println!("BIRD is restarted");
+            self.bird = None;
+            self.bird = Some(start_bird(&self.sites));
+        }
     }
 
     fn status(&self) -> Status {
