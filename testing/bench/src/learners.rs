@@ -165,7 +165,7 @@ async fn measure(most: usize) -> Result<()> {
         let idle = usage_during(&net, stay_idle()).await?;
 
         let leader = stores.iter().find(|store| store.status().role == Role::Leader).context("nobody leads")?;
-        pass_a_near_snapshot(leader, wanted).await?;
+        move_past_snapshot(leader, wanted).await?;
         let real = Instant::now();
         let busy = usage_during(&net, make_changes(leader, wanted)).await?;
 
@@ -190,7 +190,7 @@ async fn stay_idle() -> Result<()> {
 }
 
 /// Adds entries until the measured changes fit before the next snapshot.
-async fn pass_a_near_snapshot(leader: &Store<Map>, learners: usize) -> Result<()> {
+async fn move_past_snapshot(leader: &Store<Map>, learners: usize) -> Result<()> {
     for n in 0.. {
         let status = leader.status();
         let entries = status.applied.zip(status.snapshot).map(|(applied, snapshot)| applied - snapshot);
@@ -222,8 +222,8 @@ struct Usage {
 }
 
 impl Usage {
-    /// This usage without that of an idle cluster in the same time. The two periods differ in length, because each
-    /// change waits for a round trip.
+    /// This usage without that of an idle cluster over an equally long period. The measured periods differ in length,
+    /// because each change waits for a round trip.
     fn beyond(&self, idle: &Self) -> Self {
         let periods = self.seconds / idle.seconds;
         Self {
