@@ -46,8 +46,10 @@ trait Setup {
     /// Lifts the penalties that a series of faults causes.
     fn forgive(&self) {}
 
-    /// Restarts those programs of others that do not recover from a fault by themselves.
-    fn restart_stuck_programs(&mut self) {}
+    /// Restarts a third-party program if this fault is known to leave it stuck, and has. Returns whether it did.
+    fn restart_stuck_program(&mut self, _fault: &Self::Fault) -> bool {
+        false
+    }
 
     /// The kinds of client of which at least one gets no answer.
     fn failing_clients(&self) -> Vec<&'static str>;
@@ -153,12 +155,11 @@ fn watch<S: Setup>(network: &S, fault: &S::Fault) -> (Observation, bool) {
 }
 
 /// Waits until all clients are served, and all is well. A gateway that has failed often holds its prefixes back for a minute.
-fn recover(network: &mut impl Setup) -> Result<(), Observation> {
+fn recover(network: &impl Setup) -> Result<(), Observation> {
     let began = Instant::now();
     loop {
         network.complete();
         network.forgive();
-        network.restart_stuck_programs();
         let observation = Observation::of(network);
         if observation.failing_clients.is_empty() && observation.status.is_well() {
             return Ok(());
@@ -177,7 +178,7 @@ fn sabotage<S: Setup>(set_up: fn() -> S, moment: Moment, faults_of: impl FnOnce(
         assert!(!faults.is_empty());
         if moment == Moment::Later {
             network.start();
-            recover(&mut network).unwrap();
+            recover(&network).unwrap();
         }
 
         let mut wrong = Vec::new();
@@ -200,11 +201,16 @@ fn sabotage<S: Setup>(set_up: fn() -> S, moment: Moment, faults_of: impl FnOnce(
 
             fault.repair(&mut network);
             network.start();
-            if let Err(observation) = recover(&mut network) {
+            let mut recovery = recover(&network);
+            if recovery.is_err() && network.restart_stuck_program(fault) {
+                println!("a stuck program is restarted after: {fault}");
+                recovery = recover(&network);
+            }
+            if let Err(observation) = recovery {
                 wrong.push(format!("after the repair of {fault}: {observation:#?}"));
                 network.wipe();
                 network.start();
-                recover(&mut network).unwrap();
+                recover(&network).unwrap();
             }
         }
         assert!(wrong.is_empty(), "{} of {} are wrong:\n{}", wrong.len(), faults.len(), wrong.join("\n"));

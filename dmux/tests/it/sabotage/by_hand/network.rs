@@ -191,17 +191,23 @@ impl Setup for Network {
         self.sites.output(UNTOUCHED_SITE, "router clear-penalty 10.1.2.2:51700");
     }
 
-    /// BIRD can stay in the state `flush` after a gateway has restarted without IPv6; see docs/guide/routing.md.
-    fn restart_stuck_programs(&mut self) {
+    /// BIRD can stay in the state `flush` after a controller has restarted without IPv6; see docs/guide/routing.md.
+    fn restart_stuck_program(&mut self, fault: &Fault) -> bool {
+        let concerns_ipv6 = matches!(fault, Fault::Key { what, .. } if what.starts_with("site.ipv6"));
+        if !concerns_ipv6 {
+            return false;
+        }
+
         let mut birdc = Command::new("birdc");
         birdc.args(["-s", "bird.ctl", "show", "protocols"]).current_dir(self.sites.folder.path());
         let protocols = dmux_lab::outcome(&mut birdc).unwrap().text;
-
-        if protocols.split_whitespace().any(|word| word == "flush") {
-            println!("BIRD is restarted");
-            self.bird = None;
-            self.bird = Some(start_bird(&self.sites));
+        if !protocols.split_whitespace().any(|word| word == "flush") {
+            return false;
         }
+
+        self.bird = None;
+        self.bird = Some(start_bird(&self.sites));
+        true
     }
 
     fn status(&self) -> Status {
