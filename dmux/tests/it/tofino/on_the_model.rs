@@ -19,7 +19,7 @@ use dmux_lab::machine;
 use dmux_lab::namespace::{self, NetNamespace};
 use dmux_lab::network::{self, End, cable};
 use dmux_lab::testing::inside_as_root;
-use dmux_lab::{Switch, Testbed, run, wait::until};
+use dmux_lab::{Switch, Testbed, outcome, run, wait::until};
 use dmux_tofino_testing::{CPU_PORT, Model, PROGRAM};
 use dmux_wire::{Ethernet, Substrate, Vlan, ethernet};
 use tempfile::TempDir;
@@ -236,9 +236,9 @@ fn a_metalink_is_policed(network: &mut Network) {
     assert!(said.contains(" 4 received"), "{said}");
     assert_eq!(dropped_by_meter(), 0);
 
-    // 56 kB at once, of which the meter's burst holds 25 kB. The rate itself cannot be checked: the model needs more
-    // than a second for these frames, and its meters are inexact at low rates.
-    send_beside_the_client(&network.alice, 40);
+    // 140 kB at once, of which the meter's burst holds 25 kB. The model needs up to 10 s for these frames, in which the
+    // rate admits another 80 kB. The rate itself cannot be checked, because the model's meters are inexact at low rates.
+    send_beside_the_client(&network.alice, 100);
     wait("the meter drops the excess", || (dropped_by_meter() >= 8).then_some(()));
     // The chip reports violations by digests.
     wait("the violation is reported", || {
@@ -315,8 +315,11 @@ fn pass_ptf(pipeline: &str, selections: &[&[&str]]) {
     for selection in selections {
         let mut ptf = Command::new(format!("{ROOT}/.venv/bin/python"));
         ptf.args(["ptf-tests/run.py", "--address", "127.0.0.1:9559", "--pipeline", pipeline]).current_dir(ROOT);
-        let said = run(ptf.args(&port_options).args(*selection));
-        println!("{}", said.unwrap_or_else(|error| panic!("{error}")));
+
+        // PTF reports its failures on standard output, which the error of `run` leaves out.
+        let ended = outcome(ptf.args(&port_options).args(*selection)).unwrap();
+        println!("{}", ended.text);
+        assert!(ended.is_success(), "PTF has failed for {selection:?}");
     }
 }
 
