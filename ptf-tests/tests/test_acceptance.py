@@ -58,6 +58,37 @@ class MetalinkAndBack(a.AccessTest):
         self.assert_sends(g.ROUTER_SIDE, TO_ENDPOINT, a.NEAR_PORT, a.downward(DATA))
 
 
+class TooBigTest(a.AccessTest):
+    """A packet above the MTU must not affect later frames.
+
+    On a Tofino, a ternary key that a frame has not written keeps the value of an earlier frame in the same pipe. So
+    MetaframeAfterTooBig needs CLIENT_SIDE and NEAR_PORT in one pipe.
+    """
+
+    def setUp(self):
+        super().setUp()
+        macs = {"src_mac": port_mac(g.ROUTER_SIDE), "dst_mac": neighbour_mac(g.ROUTER_SIDE)}
+        self.modify("nexthop", {"nexthop": g.ROUTER_SIDE}, "set_nexthop", port=g.ROUTER_SIDE, mtu=600, **macs)
+        self.too_big = g.into(g.CLIENT_SIDE, g.transit_packet(bytes(600)))
+
+
+class PacketOutAfterTooBig(TooBigTest):
+    def runTest(self):
+        self.check(self.exchange_packet_out(self.too_big, submit=1), drops={"too_big": 1})
+
+        frame = g.out_of(g.ROUTER_SIDE, g.transit_packet(DATA))
+        self.check(self.exchange_packet_out(frame, egress_port=g.ROUTER_SIDE), sent={g.ROUTER_SIDE: frame})
+
+
+class MetaframeAfterTooBig(TooBigTest):
+    def runTest(self):
+        punted = [self.punt(g.CLIENT_SIDE, self.too_big, "too_big", path_mtu=600)]
+        self.check(self.exchange(g.CLIENT_SIDE, self.too_big), drops={"too_big": 1}, punted=punted)
+
+        tunnelled = g.out_of(g.ROUTER_SIDE, a.metalink_to_router(DATA))
+        self.assert_sends(a.NEAR_PORT, a.upward(DATA), g.ROUTER_SIDE, tunnelled)
+
+
 class MetalinkIsPoliced(a.AccessTest):
     def runTest(self):
         if "metalink_rx_meter" in self.p4info.meters:
