@@ -83,6 +83,8 @@ control SourceGuard(in headers_t hdr, inout metadata_t meta) {
     }
 
     apply {
+        /* A Tofino applies this table to every frame, and looks up an earlier frame's source if there is no IPv4 header.
+         * So the table `admit` (arch/tna/decisions.p4) ignores `spoofed` for such frames. */
         source_guard.apply();
     }
 }

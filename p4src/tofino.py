@@ -130,7 +130,7 @@ def install(out: Path, prefix: Path) -> None:
     """Writes the files of the program in p4c's output directory under this prefix."""
     # ARP is not the first transition of its state.
     if "parse_arp" not in json.dumps(json.loads((out / "pipe" / "context.json").read_text())["parser"]):
-        sys.exit("tofino.py: this p4c has dropped the parser's conditions; use one with p4lang/p4c pull request 5753")
+        sys.exit("tofino.py: this p4c has dropped the parser's conditions; use p4c 1.2.5.18 or later")
     prefix.parent.mkdir(parents=True, exist_ok=True)
     compiled = out / "gateway.p4info.txtpb"
     if not compiled.exists():

@@ -220,7 +220,7 @@ HOP hop_t {
     length_t room;
 }
 
-/* Zero until written. */
+/* Zero until written, except for `hop` on a Tofino, where it is a header. */
 @pa_auto_init_metadata
 struct metadata_t {
     /* -- filled by the arch shell -- */

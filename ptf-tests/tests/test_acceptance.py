@@ -61,7 +61,7 @@ class MetalinkAndBack(a.AccessTest):
 class TooBigTest(a.AccessTest):
     """A packet above the MTU must not affect later frames.
 
-    On a Tofino, a ternary key that a frame has not written keeps the value of an earlier frame in the same pipe. So
+    On a Tofino, a ternary key on a header's unwritten field has the value of an earlier frame in the same pipe. So
     MetaframeAfterTooBig needs CLIENT_SIDE and NEAR_PORT in one pipe.
     """
 

@@ -90,10 +90,15 @@ control Verdict(inout headers_t hdr, inout metadata_t meta, inout bit<3> drop_ct
             (_, _, _, Path.GROUP, _, _, _, _, Way.TRANSLATED, _): DISCARD(NO_BUCKET);
             (_, _, _, Path.GROUP, _, _, _, _, Way.PROXY, true): DISCARD(NO_SERVICE);
 
-            /* Frames that pass no hop. */
+            /* Frames without a next hop do not write `room`. `meta.hop` is a header and does not start as zero, so the key
+             * has an earlier frame's value. These entries must therefore come before those with TOO_LONG. */
             (_, _, _, Path.ECHO, _, _, _, _, _, _): send();
             (_, UNPUNTED, _, Path.ARP, _, _, _, _, _, _): send();
             (_, UNPUNTED, _, Path.LAN, _, _, _, _, _, _): send();
+            (_, UNPUNTED, _, Path.PACKET_OUT, _, _, _, _, _, _): send();
+            (_, UNPUNTED, _, Path.METAFRAME, _, _, _, _, _, _): send();
+
+            /* The gateway's own packets, whose TTL is not checked. */
             (_, UNPUNTED, _, Path.ORIGINATE, _, _, _, TOO_LONG, _, _): DISCARD(TOO_BIG);
             (_, UNPUNTED, _, Path.ORIGINATE, _, _, _, _, _, _): send();
             (_, UNPUNTED, _, Path.REFLECT, _, _, _, TOO_LONG, _, _): REFUSE(TOO_BIG);

@@ -70,14 +70,14 @@ fn addition(table: &Value, entry: &Value, entries: usize) -> String {
     format!("{command} {}({})", text(&action["name"]), arguments.join(", "))
 }
 
-fn list(value: &Value) -> &[Value] {
+pub fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-fn text(value: &Value) -> &str {
+pub fn text(value: &Value) -> &str {
     value.as_str().unwrap()
 }
 
-fn number(value: &Value) -> u128 {
+pub fn number(value: &Value) -> u128 {
     u128::from_str_radix(text(value).trim_start_matches("0x"), 16).unwrap()
 }

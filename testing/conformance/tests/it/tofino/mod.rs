@@ -7,6 +7,7 @@ mod memory;
 mod meters;
 mod model;
 mod paths;
+mod verdict;
 
 use dmux_conformance::program::Program;
 use dmux_conformance::stf::expect::Expectations;
@@ -69,7 +70,7 @@ async fn both_gateway_programs_give_the_same_results() {
     assert_eq!(outcome.wrong, [""; 0]);
 }
 
-/// p4c has had a fault that kept only the first transition of each state (p4src/README.md, *Tofino*).
+/// p4c has had a fault that kept only the first transition of each state.
 #[test]
 fn the_parser_for_tofino_has_the_states_of_all_transitions() {
     let states = memory::CONTEXT["parser"]["ingress"].to_string();
