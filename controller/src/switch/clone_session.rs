@@ -13,19 +13,29 @@ use dmux_p4rt::p4::v1::table_action::Type as ActionType;
 use dmux_p4rt::p4::v1::{
     self, CloneSessionEntry, Entity, PacketReplicationEngineEntry, Replica, TableAction, TableEntry,
 };
+use dmux_p4rt::status::UpdateError;
 use dmux_p4rt::{P4Info, bytestring};
+use thiserror::Error;
 
 /// The id of the clone session: `CPU_SESSION` of those programs.
 const CLONE_SESSION_ID: u32 = 1;
 /// The table without a key whose default action has the port as its parameter.
 const CPU_PORT_TABLE: &str = "cpu_port";
 
+/// Why the port is not set.
+#[derive(Debug, Error)]
+pub(super) enum SetUpError {
+    /// A whole call has failed.
+    #[error(transparent)]
+    Session(#[from] SessionError),
+    /// The switch has refused one update.
+    #[error("{0}")]
+    Update(UpdateError),
+}
+
 /// Sets the default action and the clone session to `port`.
-///
-/// # Errors
-/// The switch's reason for refusing it.
-pub(super) async fn set_up(session: &Session, p4info: &P4Info, port: u16) -> Result<(), String> {
-    let held = read_clone_session(session).await.map_err(|error| error.to_string())?;
+pub(super) async fn set_up(session: &Session, p4info: &P4Info, port: u16) -> Result<(), SetUpError> {
+    let held = read_clone_session(session).await?;
     let wanted = to_cpu(port);
 
     let mut updates = Vec::new();
@@ -38,8 +48,8 @@ pub(super) async fn set_up(session: &Session, p4info: &P4Info, port: u16) -> Res
         None => updates.push(insert(clone_session(wanted))),
     }
 
-    for result in session.write(updates).await.map_err(|error| error.to_string())? {
-        result.map_err(|refusal| refusal.to_string())?;
+    for result in session.write(updates).await.map_err(|error| error.source)? {
+        result.map_err(SetUpError::Update)?;
     }
     Ok(())
 }

@@ -18,7 +18,6 @@ use dmux_p4rt::register_cells::{self, Window};
 use dmux_tables::{Array, registers};
 use dmux_wire::internal::twin;
 use thiserror::Error;
-use tonic::Code;
 
 use crate::groups::Cell;
 use crate::internal::census::UsedCells;
@@ -69,7 +68,7 @@ impl ReadError {
     /// switch that was stalled or has restarted can.
     pub(crate) fn is_lasting(&self) -> bool {
         match self {
-            Self::Session(error) => error.code().is_some_and(|code| code != Code::Unavailable),
+            Self::Session(error) => error.is_refusal(),
             Self::TooManyCells => true,
         }
     }

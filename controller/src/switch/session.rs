@@ -24,10 +24,11 @@ use dmux_p4rt::p4::v1::{DigestList, IdleTimeoutNotification, PacketIn, PacketOut
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use super::clone_session::{self, SetUpError};
+use super::io;
 use super::metering::MeterArrays;
 use super::pipeline::Pipeline;
 use super::user_tables::UserTables;
-use super::{clone_session, io};
 use crate::internal::plan::{self, Action};
 
 /// Pause before a reconnect, and so the longest wait of a restarted switch.
@@ -377,12 +378,22 @@ async fn load_program(session: &Session, pipeline: &Pipeline) -> Result<(), Sess
 }
 
 /// Reads the switch's entries. A Tofino first gets its port to the controller, which is not part of the plan.
-async fn read_back(session: &Session, pipeline: &Pipeline, cpu_port: u16) -> Result<plan::ReadBack, SessionError> {
-    if pipeline.is_for_tofino()
-        && let Err(why) = clone_session::set_up(session, pipeline.p4info(), cpu_port).await
-    {
-        tracing::warn!(port = cpu_port, %why, "the switch rejects its port to the controller; check cpu_port under [site]");
+pub(super) async fn read_back(
+    session: &Session,
+    pipeline: &Pipeline,
+    cpu_port: u16,
+) -> Result<plan::ReadBack, SessionError> {
+    if pipeline.is_for_tofino() {
+        match clone_session::set_up(session, pipeline.p4info(), cpu_port).await {
+            Ok(()) => {}
+            // The reconciler repeats a failed read-back soon. Otherwise the port might wait for the next audit.
+            Err(SetUpError::Session(error)) if error.is_unanswered() => return Err(error),
+            Err(why) => {
+                tracing::warn!(port = cpu_port, %why, "the switch rejects its port to the controller; check cpu_port under [site]");
+            }
+        }
     }
+
     let ids = pipeline.readable_ids();
     io::read_back_where(session, |id| ids.contains(&id)).await
 }

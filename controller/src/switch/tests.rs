@@ -36,6 +36,7 @@ use super::counters::{self, RedCounters};
 use super::io::{self, Counted};
 use super::metering::{MeterArrays, tests as metering};
 use super::pipeline::Pipeline;
+use super::session::read_back;
 use super::{clone_session, router_counters};
 use crate::internal::explain::{Ingress, Question, Walk};
 use crate::internal::model::{self, Destination, RegistrationKey};
@@ -62,6 +63,8 @@ struct Held {
     reads: usize,
     /// Reads of direct counters fail, as they do on BMv2 if one of their entries is missing.
     refuses_direct_counters: bool,
+    /// Writes fail as a whole, as they do while a Tofino's driver is slow.
+    is_unavailable_for_writes: bool,
 }
 
 #[derive(Clone, Default)]
@@ -167,6 +170,10 @@ impl P4Runtime for Stratum {
             return Err(Status::internal("this atomicity is not supported"));
         }
         let mut held = self.0.lock();
+        if held.is_unavailable_for_writes {
+            return Err(Status::unavailable("the driver does not answer"));
+        }
+
         let results: Vec<_> = request.updates.iter().map(|update| held.write(update)).collect();
         status::pack(&results).map_or_else(|| Ok(Response::new(Default::default())), Err)
     }
@@ -366,7 +373,7 @@ async fn ingress_and_egress_use_the_configured_cpu_port() {
     let (stratum, session) = connected().await;
     // Each port twice: an audit writes nothing. A second port, as on a chip with four pipes, replaces the first.
     for (port, written) in [(192, 1), (192, 1), (320, 2), (320, 2)] {
-        assert_eq!(clone_session::set_up(&session, pipeline.p4info(), port).await, Ok(()));
+        clone_session::set_up(&session, pipeline.p4info(), port).await.unwrap();
         let held = stratum.0.lock();
         let sessions: Vec<_> = held.clone_sessions.values().flat_map(|s| &s.replicas).collect();
         assert_eq!(
@@ -379,6 +386,20 @@ async fn ingress_and_egress_use_the_configured_cpu_port() {
         };
         assert_eq!(action.params[0].value, bytestring::encode(port.into()));
     }
+}
+
+#[tokio::test]
+async fn a_read_back_fails_if_the_cpu_port_is_unanswered_but_not_if_it_is_refused() {
+    const REFUSED_PORT: u16 = 0;
+    let pipeline = tofino_program();
+    let (stratum, session) = connected().await;
+
+    read_back(&session, &pipeline, REFUSED_PORT).await.unwrap();
+    assert_eq!(stratum.0.lock().clone_sessions_written, 0);
+
+    stratum.0.lock().is_unavailable_for_writes = true;
+    let error = read_back(&session, &pipeline, 320).await.unwrap_err();
+    assert_eq!(error.code(), Some(Code::Unavailable));
 }
 
 #[tokio::test]

@@ -27,7 +27,6 @@ use dmux_wire::GatewayId;
 use thiserror::Error;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::Instant;
-use tonic::Code;
 
 use super::pipeline::Pipeline;
 use crate::internal::model::{Command, Reply};
@@ -72,15 +71,10 @@ pub(crate) enum SyncError {
 impl SyncError {
     fn is_unanswered(&self) -> bool {
         match self {
-            Self::Read(source) | Self::Write(WriteError { source, .. }) => is_unanswered(source),
+            Self::Read(source) | Self::Write(WriteError { source, .. }) => source.is_unanswered(),
             Self::Disconnected | Self::NoProgram | Self::Removal(_) => false,
         }
     }
-}
-
-/// Whether the switch was too slow or the connection broke, as opposed to a refusal that would be repeated.
-fn is_unanswered(error: &SessionError) -> bool {
-    matches!(error, SessionError::Timeout { .. }) || error.code() == Some(Code::Unavailable)
 }
 
 /// The result of the last synchronisation.
@@ -346,7 +340,7 @@ impl Reading {
         for target in wanted.targets() {
             let mut answer = match read(session, target, counters).await {
                 Ok(answer) => answer.into_iter(),
-                Err(error) if is_unanswered(&error) => return Err(error),
+                Err(error) if error.is_unanswered() => return Err(error),
                 Err(error) => {
                     reading.refusal = Some(error);
                     continue;
@@ -370,7 +364,7 @@ async fn read(session: &Session, target: Target, counters: Counters) -> Result<V
     let is_default_with_counter = counters == Counters::With && matches!(target, Target::DefaultAction { .. });
     match session.read_present(vec![target.request(counters)]).await {
         // Not every switch counts the packets of a default action.
-        Err(SessionError::Refused { .. }) if is_default_with_counter => {
+        Err(error) if is_default_with_counter && error.is_refusal() => {
             session.read_present(vec![target.request(Counters::Without)]).await
         }
         answer => answer,

@@ -17,7 +17,7 @@ use dmux_p4rt::p4::v1::stream_message_request::Update as Inbound;
 use dmux_p4rt::p4::v1::stream_message_response::Update as Outbound;
 use dmux_p4rt::status::{self, UpdateError};
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -37,6 +37,8 @@ struct Script {
     batches_before_loss: usize,
     /// Whether reads and keepalives remain unanswered.
     mute: bool,
+    /// The error code with which all reads fail.
+    read_error: Option<Code>,
 }
 
 #[derive(Clone)]
@@ -54,6 +56,7 @@ impl Default for Script {
             odd_fail: false,
             batches_before_loss: usize::MAX,
             mute: false,
+            read_error: None,
         }
     }
 }
@@ -64,6 +67,7 @@ struct Seen {
     packets: Vec<v1::PacketOut>,
     batches: Vec<v1::WriteRequest>,
     actions: Vec<Action>,
+    reads: usize,
     closed: usize,
 }
 
@@ -121,6 +125,11 @@ impl P4Runtime for Server {
     }
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
+        self.seen.lock().reads += 1;
+        if let Some(code) = self.script.read_error {
+            return Err(Status::new(code, "scripted"));
+        }
+
         let (tx, rx) = mpsc::channel(4);
         let mute = self.script.mute;
         tokio::spawn(async move {
@@ -423,6 +432,46 @@ async fn reads_leave_out_default_entries_and_have_a_deadline() {
 }
 
 #[tokio::test]
+async fn a_switch_that_refuses_an_extern_does_not_have_it() {
+    for code in [Code::Unimplemented, Code::Unknown, Code::InvalidArgument] {
+        let (_server, session, _events) = session(Script { read_error: Some(code), ..Default::default() }).await;
+        assert_eq!(session.read_port_states().await.unwrap(), None, "{code:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_switch_that_is_not_ready_may_still_have_an_extern() {
+    let (_server, unavailable, _events) =
+        session(Script { read_error: Some(Code::Unavailable), ..Default::default() }).await;
+    assert!(unavailable.read_port_shaping().await.unwrap_err().is_unanswered());
+
+    let (_server, without_program, _events) = session(Script::default()).await;
+    assert!(without_program.reading_after_load().read_port_shaping().await.unwrap_err().is_unanswered());
+}
+
+#[tokio::test]
+async fn a_connection_that_breaks_during_a_read_is_no_refusal() {
+    let (server, target) = serve(Script { mute: true, ..Default::default() }).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let through_relay = Target::new(format!("http://{}", listener.local_addr().unwrap()), 1);
+    let relay = tokio::spawn(async move {
+        let (mut client, _) = listener.accept().await.unwrap();
+        let mut switch = TcpStream::connect(target.endpoint.trim_start_matches("http://")).await.unwrap();
+        tokio::io::copy_bidirectional(&mut client, &mut switch).await
+    });
+    let (session, _events) = Session::connect(through_relay, Some(ElectionId(7))).await.unwrap();
+
+    let break_connection = async {
+        eventually(&server, |seen| seen.reads == 1).await;
+        relay.abort();
+    };
+    let (read, ()) = tokio::join!(session.read_port_states(), break_connection);
+
+    let error = read.unwrap_err();
+    assert!(error.is_unanswered() && !matches!(error, SessionError::Timeout { .. }), "{error}");
+}
+
+#[tokio::test]
 async fn a_call_that_fails_fast_ends_when_the_switch_hangs() {
     let patient = Duration::from_secs(600);
     for mute in [true, false] {
@@ -465,6 +514,17 @@ async fn reconciling_falls_back_where_the_switch_cannot() {
     let (server, session, _events) = session(Script::default()).await;
     assert_eq!(session.set_pipeline(config(), Commit::Reconcile).await.unwrap(), Committed::Replaced);
     assert_eq!(server.seen.lock().actions, [Action::VerifyAndCommit]);
+}
+
+#[tokio::test]
+async fn a_program_is_not_replaced_while_the_switch_is_unavailable() {
+    let refuse = vec![(Action::ReconcileAndCommit, Code::Unknown), (Action::Commit, Code::Unavailable)];
+    let (server, session, _events) = session(Script { refuse, cookie: Some(1), ..Default::default() }).await;
+
+    let error = session.set_pipeline(Default::default(), Commit::Reconcile).await.unwrap_err();
+
+    assert!(error.is_unanswered(), "{error}");
+    assert_eq!(server.seen.lock().actions, [Action::ReconcileAndCommit, Action::Commit]);
 }
 
 #[tokio::test]

@@ -67,6 +67,27 @@ impl SessionError {
             _ => None,
         }
     }
+
+    /// Whether the switch was too slow or not ready, or the connection broke. Unlike a refusal, such an error says
+    /// nothing about the request, and the same request may succeed later.
+    #[doc(hidden)]
+    pub fn is_unanswered(&self) -> bool {
+        match self {
+            Self::Connect { .. } | Self::Timeout { .. } | Self::Closed { .. } => true,
+            Self::Refused { status, .. } => {
+                // A broken connection can have the code UNKNOWN, as many refusals do. Only the former has a source.
+                let is_from_transport = std::error::Error::source(&**status).is_some();
+                status.code() == Code::Unavailable || is_from_transport
+            }
+            Self::Endpoint { .. } | Self::Busy | Self::Standby(_) | Self::TooMany => false,
+        }
+    }
+
+    /// Whether the switch has answered with an error, which it would give again for the same request.
+    #[doc(hidden)]
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Self::Refused { .. }) && !self.is_unanswered()
+    }
 }
 
 /// The error with its causes, because the transport's own text names only the layer.

@@ -189,7 +189,7 @@ impl Session {
                 Ok(Some(ports.collect()))
             }
             // Switches return different errors for an unknown extern.
-            Err(e) if e.code().is_some() => Ok(None),
+            Err(e) if e.is_refusal() => Ok(None),
             Err(e) => Err(e),
         }
     }
