@@ -236,9 +236,14 @@ fn a_metalink_is_policed(network: &mut Network) {
     assert!(said.contains(" 4 received"), "{said}");
     assert_eq!(dropped_by_meter(), 0);
 
-    // 140 kB at once, of which the meter's burst holds 25 kB. The model needs up to 10 s for these frames, in which the
-    // rate admits another 80 kB. The rate itself cannot be checked, because the model's meters are inexact at low rates.
-    send_beside_the_client(&network.alice, 100);
+    // The model dates a frame by its arrival, so a meter's clock can run backwards for a frame that has waited. The
+    // clock then wraps around, which credits up to a quarter of a second. At the lower rate that is far less than a frame.
+    let mli = get(BERLIN_API, "metalinks")[0]["id"]["mli"].as_u64().unwrap();
+    network.run(None, &format!("dmux metalink adjust {mli} --gateway berlin --rate 8k"));
+    wait("the chip has the lower rate", || (get(BERLIN_API, "metalinks")[0]["rx"]["rate"] == 8_000).then_some(()));
+
+    // 70 kB at once, of which the meter's burst holds 25 kB.
+    send_beside_the_client(&network.alice, mli, 50);
     wait("the meter drops the excess", || (dropped_by_meter() >= 8).then_some(()));
     // The chip reports violations by digests.
     wait("the violation is reported", || {
@@ -247,8 +252,7 @@ fn a_metalink_is_policed(network: &mut Network) {
 }
 
 /// Sends long frames on alice's metalink, as an endpoint would that ignores its rate.
-fn send_beside_the_client(alice: &NetNamespace, count: usize) {
-    let mli = get(BERLIN_API, "metalinks")[0]["id"]["mli"].as_u64().unwrap();
+fn send_beside_the_client(alice: &NetNamespace, mli: u64, count: usize) {
     let vlan = Some(Vlan { pcp: 5, dei: false, vid: 100 });
     let (dst, src) = (LAN_PORT_MAC.parse().unwrap(), ALICE_MAC.parse().unwrap());
     let mut frame = Vec::new();
