@@ -13,28 +13,16 @@ use dmux_p4rt::p4::v1::table_action::Type as ActionType;
 use dmux_p4rt::p4::v1::{
     self, CloneSessionEntry, Entity, PacketReplicationEngineEntry, Replica, TableAction, TableEntry,
 };
-use dmux_p4rt::status::UpdateError;
 use dmux_p4rt::{P4Info, bytestring};
-use thiserror::Error;
+use tonic::Status;
 
 /// The id of the clone session: `CPU_SESSION` of those programs.
 const CLONE_SESSION_ID: u32 = 1;
 /// The table without a key whose default action has the port as its parameter.
 const CPU_PORT_TABLE: &str = "cpu_port";
 
-/// Why the port is not set.
-#[derive(Debug, Error)]
-pub(super) enum SetUpError {
-    /// A whole call has failed.
-    #[error(transparent)]
-    Session(#[from] SessionError),
-    /// The switch has refused one update.
-    #[error("{0}")]
-    Update(UpdateError),
-}
-
 /// Sets the default action and the clone session to `port`.
-pub(super) async fn set_up(session: &Session, p4info: &P4Info, port: u16) -> Result<(), SetUpError> {
+pub(super) async fn set_up(session: &Session, p4info: &P4Info, port: u16) -> Result<(), SessionError> {
     let held = read_clone_session(session).await?;
     let wanted = to_cpu(port);
 
@@ -49,7 +37,10 @@ pub(super) async fn set_up(session: &Session, p4info: &P4Info, port: u16) -> Res
     }
 
     for result in session.write(updates).await.map_err(|error| error.source)? {
-        result.map_err(SetUpError::Update)?;
+        if let Err(error) = result {
+            let status = Box::new(Status::new(error.code, error.message));
+            return Err(SessionError::Refused { call: "Write", status });
+        }
     }
     Ok(())
 }

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_mechanisms::Backoff;
 use dmux_p4rt::client::Session;
 use dmux_p4rt::p4::v1::PacketOut;
 use tokio::sync::{mpsc, watch};
@@ -22,9 +21,8 @@ use crate::site::{ArpEntry, NextHop, PortRole, SiteConfig};
 
 /// Polling interval of the links. After a failure, an ECMP group loses flows for that long.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Polling interval for a switch that does not report links. More frequent at first, because it may not have a program
-/// yet.
-const UNSUPPORTED_PAUSE: Backoff = Backoff { min: POLL_INTERVAL, max: Duration::from_secs(5) };
+/// Polling interval for a switch that does not report links.
+const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(5);
 /// Maximum routes that a message lists, and messages about next hops.
 const MAX_LISTED: usize = 4;
 
@@ -134,9 +132,8 @@ pub(crate) async fn follow<I: From<PortsDown>>(
     inputs: mpsc::Sender<I>,
 ) {
     let mut reported = PortsDown::default();
-    let mut pause = POLL_INTERVAL;
     while let Ok(Some(current)) = session.wait_for(Option::is_some).await.map(|session| session.clone()) {
-        pause = match current.read_port_states().await {
+        let pause = match current.read_port_states().await {
             Ok(ports) => {
                 let file = config.borrow().clone();
                 // The previous switch may have reported links and this one may not.
@@ -152,17 +149,18 @@ pub(crate) async fn follow<I: From<PortsDown>>(
                         return;
                     }
                 }
-                if ports.is_some() { POLL_INTERVAL } else { UNSUPPORTED_PAUSE.after(pause) }
+                if ports.is_some() { POLL_INTERVAL } else { UNSUPPORTED_PAUSE }
             }
             Err(_) => POLL_INTERVAL,
         };
 
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
-            changed = session.changed() => match changed {
-                Ok(()) => pause = POLL_INTERVAL,
-                Err(_) => return,
-            },
+            changed = session.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+            }
             () = cut_off.closed() => return,
         }
     }

@@ -24,11 +24,10 @@ use dmux_p4rt::p4::v1::{DigestList, IdleTimeoutNotification, PacketIn, PacketOut
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::clone_session::{self, SetUpError};
-use super::io;
 use super::metering::MeterArrays;
 use super::pipeline::Pipeline;
 use super::user_tables::UserTables;
+use super::{clone_session, io};
 use crate::internal::plan::{self, Action};
 
 /// Pause before a reconnect, and so the longest wait of a restarted switch.
@@ -386,8 +385,8 @@ pub(super) async fn read_back(
     if pipeline.is_for_tofino() {
         match clone_session::set_up(session, pipeline.p4info(), cpu_port).await {
             Ok(()) => {}
-            // The reconciler repeats a failed read-back soon. Otherwise the port might wait for the next audit.
-            Err(SetUpError::Session(error)) if error.is_unanswered() => return Err(error),
+            // The read-back fails, so that the port is set at its retry, and not only at the next audit.
+            Err(error) if error.is_unanswered() => return Err(error),
             Err(why) => {
                 tracing::warn!(port = cpu_port, %why, "the switch rejects its port to the controller; check cpu_port under [site]");
             }

@@ -63,7 +63,7 @@ struct Held {
     reads: usize,
     /// Reads of direct counters fail, as they do on BMv2 if one of their entries is missing.
     refuses_direct_counters: bool,
-    /// Writes fail as a whole, as they do while a Tofino's driver is slow.
+    /// Writes fail as a whole, with UNAVAILABLE.
     is_unavailable_for_writes: bool,
 }
 
@@ -393,6 +393,7 @@ async fn a_read_back_fails_if_the_cpu_port_is_unanswered_but_not_if_it_is_refuse
     const REFUSED_PORT: u16 = 0;
     let pipeline = tofino_program();
     let (stratum, session) = connected().await;
+    session.keep_meters_in(MeterArrays::of(pipeline.p4info()).unwrap().cells());
 
     read_back(&session, &pipeline, REFUSED_PORT).await.unwrap();
     assert_eq!(stratum.0.lock().clone_sessions_written, 0);

@@ -37,8 +37,8 @@ struct Script {
     batches_before_loss: usize,
     /// Whether reads and keepalives remain unanswered.
     mute: bool,
-    /// The error code with which all reads fail.
-    read_error: Option<Code>,
+    /// The error with which all reads fail.
+    read_error: Option<Status>,
 }
 
 #[derive(Clone)]
@@ -126,8 +126,8 @@ impl P4Runtime for Server {
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         self.seen.lock().reads += 1;
-        if let Some(code) = self.script.read_error {
-            return Err(Status::new(code, "scripted"));
+        if let Some(error) = &self.script.read_error {
+            return Err(error.clone());
         }
 
         let (tx, rx) = mpsc::channel(4);
@@ -431,19 +431,27 @@ async fn reads_leave_out_default_entries_and_have_a_deadline() {
     assert!(matches!(error, SessionError::Timeout { call: "Read", .. }), "{error}");
 }
 
+/// The status of a call in which one entity has failed.
+fn of_one_entity(code: Code) -> Status {
+    status::pack(&[Err(UpdateError::new(code, "scripted"))]).unwrap()
+}
+
 #[tokio::test]
 async fn a_switch_that_refuses_an_extern_does_not_have_it() {
-    for code in [Code::Unimplemented, Code::Unknown, Code::InvalidArgument] {
-        let (_server, session, _events) = session(Script { read_error: Some(code), ..Default::default() }).await;
-        assert_eq!(session.read_port_states().await.unwrap(), None, "{code:?}");
+    for error in [Status::unimplemented(""), Status::unknown(""), of_one_entity(Code::Unimplemented)] {
+        let script = Script { read_error: Some(error.clone()), ..Default::default() };
+        let (_server, session, _events) = session(script).await;
+        assert_eq!(session.read_port_states().await.unwrap(), None, "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_switch_that_is_not_ready_may_still_have_an_extern() {
-    let (_server, unavailable, _events) =
-        session(Script { read_error: Some(Code::Unavailable), ..Default::default() }).await;
-    assert!(unavailable.read_port_shaping().await.unwrap_err().is_unanswered());
+async fn the_read_of_an_extern_fails_while_the_switch_is_not_ready() {
+    for error in [Status::unavailable(""), of_one_entity(Code::Unavailable), Status::resource_exhausted("")] {
+        let script = Script { read_error: Some(error.clone()), ..Default::default() };
+        let (_server, session, _events) = session(script).await;
+        assert_eq!(session.read_port_shaping().await.unwrap_err().code(), Some(error.code()));
+    }
 
     let (_server, without_program, _events) = session(Script::default()).await;
     assert!(without_program.reading_after_load().read_port_shaping().await.unwrap_err().is_unanswered());
@@ -468,7 +476,8 @@ async fn a_connection_that_breaks_during_a_read_is_no_refusal() {
     let (read, ()) = tokio::join!(session.read_port_states(), break_connection);
 
     let error = read.unwrap_err();
-    assert!(error.is_unanswered() && !matches!(error, SessionError::Timeout { .. }), "{error}");
+    assert_eq!(error.code(), Some(Code::Unknown), "{error}");
+    assert!(error.is_unanswered());
 }
 
 #[tokio::test]

@@ -48,7 +48,6 @@ use crate::internal::machines::{MachinesView, Standing};
 use crate::internal::model::{Destination, Model};
 use crate::internal::statistics::ListedMember;
 use crate::machines::internal::Additions;
-use crate::problem::Problem;
 
 /// Deadline for the actor.
 const ACTOR_DEADLINE: Duration = Duration::from_millis(700);
@@ -119,8 +118,8 @@ struct Readings {
     switch: SwitchReport,
     /// The switch has not answered in time, so `switch` is empty.
     is_switch_silent: bool,
-    /// The faults of the queues that give metalinks priority; `None` if they were not known in time.
-    queue_problems: Option<Vec<Problem>>,
+    /// About the queues that give metalinks priority. Empty if they were not known in time.
+    priorities: priorities::Findings,
     disk: WriteTest,
 }
 
@@ -213,11 +212,11 @@ impl DmuxService {
         let CheckContext { name, names, observed, health, .. } = *context;
         let Observed { next_hops, members, view, evidence } = observed;
         let Health { outage, is_switch_down, is_disk_failing, agent, .. } = health;
-        let Readings { switch, queue_problems, disk, .. } = readings;
+        let Readings { switch, priorities, disk, .. } = readings;
 
         let file = self.current_config.borrow().clone();
         let gateway = self.config.gateway_id();
-        let queues = self.queues(queue_problems.as_deref());
+        let queues = self.queues(&priorities);
         let announcement = self.announcement.to_message(gateway, &self.wall).state();
         let speaks_bgp = self.announcement.via == Some(AnnounceVia::Bgp);
         let entrance = self.status_memory.entrance.passages(speaks_bgp && announcement == AnnouncementState::Announced);
@@ -298,12 +297,12 @@ impl DmuxService {
     /// Asks all sources at once, each with a deadline, so that the report comes in time even if one of them hangs. The
     /// second result is `None` if the actor has not answered.
     async fn gather(&self) -> (Readings, Option<Observed>) {
-        let (certificates, is_left_out, observed, switch, queue_problems) = tokio::join!(
+        let (certificates, is_left_out, observed, switch, priorities) = tokio::join!(
             self.status_memory.seen_certificates(&self.inputs, &self.store, self.wall.now()),
             self.is_left_out(),
             timeout(ACTOR_DEADLINE, self.actor_observations()),
             timeout(SWITCH_DEADLINE, self.ask_switch()),
-            timeout(SWITCH_DEADLINE, priorities::problems(self))
+            timeout(SWITCH_DEADLINE, priorities::check(self))
         );
         let refusal = if is_left_out { self.store.refusal_by_voter(ACTOR_DEADLINE).await } else { None };
 
@@ -313,7 +312,7 @@ impl DmuxService {
             refusal,
             is_switch_silent: switch.is_err(),
             switch: switch.unwrap_or_default(),
-            queue_problems: queue_problems.ok(),
+            priorities: priorities.unwrap_or_default(),
             disk: self.status_memory.write_tests.latest(self.store.sync_times().running_for),
         };
         (readings, observed.ok().and_then(Result::ok))
@@ -332,7 +331,7 @@ impl DmuxService {
         if let Some(port_faults) = &readings.switch.port_faults {
             own.check_ports(port_faults);
         }
-        for problem in readings.queue_problems.iter().flatten() {
+        for problem in &readings.priorities.problems {
             own.warn(Kind::NoPriority, &problem.cause, &problem.remedy);
         }
         for cause in readings.certificates.iter().filter_map(|certificate| certificate.cause(self.wall.now())) {
@@ -381,9 +380,9 @@ impl DmuxService {
         join_all(voters.map(|node| self.store.member_has_quorum(node, ACTOR_DEADLINE))).await.contains(&true)
     }
 
-    /// The state of the queues that give metalinks their priority. `problems` is `None` if the switch has not answered.
-    fn queues(&self, problems: Option<&[Problem]>) -> Queues {
-        if problems.is_some_and(|problems| !problems.is_empty()) {
+    /// The state of the queues that give metalinks their priority.
+    fn queues(&self, findings: &priorities::Findings) -> Queues {
+        if !findings.problems.is_empty() {
             return Queues::Faulty;
         }
         if !priorities::has_promised_rates(self) {
@@ -392,7 +391,7 @@ impl DmuxService {
         if self.current_config.borrow().routing.has_priority_queues {
             return Queues::Vouched;
         }
-        if problems.is_some() { Queues::InOrder } else { Queues::Unread }
+        if findings.has_read_switch { Queues::InOrder } else { Queues::Unread }
     }
 
     /// The versions of this controller, of its switch if that is one of dmux, and of the agents that have called here.

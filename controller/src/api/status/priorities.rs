@@ -7,8 +7,10 @@
 //!
 //! Each metalink leases its rate from the capacity of an access link, which is a set of ports towards endpoints.
 //!
-//! [`problems`] checks in this order: the P4 program; the sums of capacities and leases; each port's rate; and the
+//! [`check`] goes in this order: the P4 program; the sums of capacities and leases; each port's rate; and the
 //! queues, unless the operator vouches for them with `has_priority_queues`.
+
+use std::collections::BTreeMap;
 
 use dmux_p4rt::port_shaping::PortShaping;
 use dmux_tables::internal::{Table, TrafficClassTable};
@@ -35,13 +37,21 @@ pub(super) fn has_promised_rates(controller: &DmuxService) -> bool {
     controller.store.read(|r| own_lines(&file, r)).values().any(|line| line.promised > 0)
 }
 
-/// All problems of this gateway. Asks the switch and the kernel, so the caller sets a deadline.
-pub(super) async fn problems(controller: &DmuxService) -> Vec<Problem> {
+/// What the checks of this gateway have found.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub problems: Vec<Problem>,
+    /// Whether the switch has shown its shapers. If not, an empty `problems` is no evidence that the queues are right.
+    pub has_read_switch: bool,
+}
+
+/// Checks this gateway. Asks the switch and the kernel, so the caller sets a deadline.
+pub(super) async fn check(controller: &DmuxService) -> Findings {
     let file = controller.current_config.borrow().clone();
     let mut lines = controller.store.read(|r| own_lines(&file, r));
     lines.retain(|_, line| line.promised > 0);
     if lines.is_empty() && file.routing.max_packet_rate.is_none() {
-        return Vec::new();
+        return Findings::default();
     }
 
     let mut problems = Vec::new();
@@ -54,11 +64,22 @@ pub(super) async fn problems(controller: &DmuxService) -> Vec<Problem> {
     problems.extend(controller.store.read(|r| overbooked_uplink(&file, r)));
 
     // A switch that does not answer has a finding of its own.
-    let Some(session) = controller.session() else { return problems };
-    let Ok(shapers) = session.read_port_shaping().await else { return problems };
-    // `shapers` is `None` if the switch has no shaper of its own.
-    let shaper_of = |port: u16| shapers.as_ref()?.get(&port.into());
-    for (&port, &line) in &lines {
+    let Some(session) = controller.session() else { return Findings { problems, has_read_switch: false } };
+    let Ok(shapers) = session.read_port_shaping().await else { return Findings { problems, has_read_switch: false } };
+
+    problems.extend(queue_problems(&file, &lines, shapers.as_ref()).await);
+    Findings { problems, has_read_switch: true }
+}
+
+/// The problems of the switch's shapers and of the kernel's queues. `shapers` is `None` if the switch has none.
+async fn queue_problems(
+    file: &ConfigFile,
+    lines: &BTreeMap<u16, Line>,
+    shapers: Option<&BTreeMap<u32, PortShaping>>,
+) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let shaper_of = |port: u16| shapers?.get(&port.into());
+    for (&port, &line) in lines {
         problems.extend(overbooked(port, line, shaper_of(port)));
     }
     // The switch and its queues may be on another machine, so the operator can vouch for them.

@@ -88,6 +88,21 @@ fn the_chip_is_loaded_once_for_each_start_of_the_driver() {
 }
 
 #[test]
+#[ignore = "check"]
+fn the_uplink_keeps_its_capacity_through_a_restart_of_the_driver() {
+    let mut gateway = Gateway::start(|_| {});
+    wait("the uplink has a capacity", || gateway.controller.log().contains("75 Gbit/s").then_some(()));
+
+    // The new driver has no program at first, so the adapter cannot report the ports' speeds.
+    gateway.driver.stop();
+    gateway.wait_for_status(&format!("driver at {} does not answer", gateway.driver.address()));
+    gateway.driver.restart();
+    gateway.wait_until_programmed();
+
+    assert!(!gateway.controller.log().contains("unlimited"), "{}", gateway.controller.log());
+}
+
+#[test]
 fn the_status_names_a_program_that_the_driver_refuses() {
     let gateway =
         Gateway::start(|testbed| fs::write(testbed.path("tofino-configs/gateway.tofino.bin"), "garbage").unwrap());

@@ -6,6 +6,7 @@ use thiserror::Error;
 use tonic::{Code, Status};
 
 use super::MAX_READ_ENTITIES;
+use crate::status;
 
 /// An error of a session or of one of its calls.
 #[derive(Debug, Error)]
@@ -33,7 +34,7 @@ pub enum SessionError {
         call: &'static str,
         after: Duration,
     },
-    /// The switch or the transport returned an error.
+    /// The switch or the transport returned an error. `is_refusal` tells whether it is about the request.
     #[error("{call} failed: {:?}: {}", status.code(), status.message())]
     Refused { call: &'static str, status: Box<Status> },
     /// The stream and with it the session have ended. Connect again.
@@ -74,20 +75,29 @@ impl SessionError {
     pub fn is_unanswered(&self) -> bool {
         match self {
             Self::Connect { .. } | Self::Timeout { .. } | Self::Closed { .. } => true,
-            Self::Refused { status, .. } => {
-                // A broken connection can have the code UNKNOWN, as many refusals do. Only the former has a source.
-                let is_from_transport = std::error::Error::source(&**status).is_some();
-                status.code() == Code::Unavailable || is_from_transport
-            }
+            Self::Refused { status, .. } => is_from_transport(status) || is_unavailable(status),
             Self::Endpoint { .. } | Self::Busy | Self::Standby(_) | Self::TooMany => false,
         }
     }
 
-    /// Whether the switch has answered with an error, which it would give again for the same request.
+    /// Whether the switch has considered the request, and answered it with an error.
     #[doc(hidden)]
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Refused { .. }) && !self.is_unanswered()
     }
+}
+
+/// A broken connection can have the code UNKNOWN, as many refusals do. But tonic gives a source only to a status that
+/// it makes from an error of the transport.
+fn is_from_transport(status: &Status) -> bool {
+    std::error::Error::source(status).is_some()
+}
+
+/// Whether the switch was unavailable for the whole call or for one of its entities, whose codes are in the details.
+fn is_unavailable(status: &Status) -> bool {
+    let results = status::details(status).unwrap_or_default();
+    let mut errors = results.iter().filter_map(|result| result.as_ref().err());
+    status.code() == Code::Unavailable || errors.any(|error| error.code == Code::Unavailable)
 }
 
 /// The error with its causes, because the transport's own text names only the layer.

@@ -65,7 +65,7 @@ impl Session {
         if commit == Commit::Reconcile && self.get_pipeline(ResponseType::CookieOnly).await?.is_some() {
             match self.commit(Some(config.clone()), Action::ReconcileAndCommit, commit).await {
                 Ok(()) => return Ok(Committed::Reconciled),
-                // The switch may have reconciled, and a replacement would cost its entries.
+                // The call may have succeeded, and the fallback below would delete all entries.
                 Err(e) if e.is_unanswered() => return Err(e),
                 // The errors of §14 for a switch that cannot reconcile, or not with this program. An invalid program is
                 // refused below, too.
@@ -74,8 +74,9 @@ impl Session {
                 // refuses every program until the pending one is committed. A switch without a pending program refuses
                 // the commit, which is harmless.
                 Err(e) if e.code() == Some(Code::Unknown) => match self.commit(None, Action::Commit, commit).await {
-                    Err(e) if !e.is_refusal() => return Err(e),
-                    Ok(()) | Err(_) => {}
+                    Ok(()) => {}
+                    Err(e) if e.is_refusal() => {}
+                    Err(e) => return Err(e),
                 },
                 Err(e) => return Err(e),
             }

@@ -188,6 +188,8 @@ impl Session {
                 });
                 Ok(Some(ports.collect()))
             }
+            // The switch has too many reads in progress.
+            Err(e) if e.code() == Some(Code::ResourceExhausted) => Err(e),
             // Switches return different errors for an unknown extern.
             Err(e) if e.is_refusal() => Ok(None),
             Err(e) => Err(e),
