@@ -151,6 +151,7 @@ pub(crate) async fn follow<I: From<PortsDown>>(
                 }
                 if ports.is_some() { POLL_INTERVAL } else { UNSUPPORTED_PAUSE }
             }
+            // The switch is slow or has no program. That says nothing about its links, so the last report stays.
             Err(_) => POLL_INTERVAL,
         };
 

@@ -385,7 +385,7 @@ pub(super) async fn read_back(
     if pipeline.is_for_tofino() {
         match clone_session::set_up(session, pipeline.p4info(), cpu_port).await {
             Ok(()) => {}
-            // The read-back fails, so that the port is set at its retry, and not only at the next audit.
+            // Fail the read-back, so that its retry sets the port before the next audit.
             Err(error) if error.is_unanswered() => return Err(error),
             Err(why) => {
                 tracing::warn!(port = cpu_port, %why, "the switch rejects its port to the controller; check cpu_port under [site]");

@@ -389,7 +389,7 @@ async fn ingress_and_egress_use_the_configured_cpu_port() {
 }
 
 #[tokio::test]
-async fn a_read_back_fails_if_the_cpu_port_is_unanswered_but_not_if_it_is_refused() {
+async fn a_read_back_fails_if_the_switch_is_unavailable_for_the_cpu_port_but_not_if_it_refuses_it() {
     const REFUSED_PORT: u16 = 0;
     let pipeline = tofino_program();
     let (stratum, session) = connected().await;

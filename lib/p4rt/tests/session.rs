@@ -458,6 +458,17 @@ async fn the_read_of_an_extern_fails_while_the_switch_is_not_ready() {
 }
 
 #[tokio::test]
+async fn the_read_of_an_extern_fails_after_the_switch_has_lost_its_program() {
+    let script = Script { cookie: Some(1), read_error: Some(Status::failed_precondition("")), ..Default::default() };
+    let (_server, session, _events) = session(script).await;
+
+    let error = session.reading_after_load().read_port_shaping().await.unwrap_err();
+    assert_eq!(error.code(), Some(Code::FailedPrecondition));
+    // This read comes before the first program, and must not prevent its load.
+    assert!(session.read_device().await.unwrap().is_none());
+}
+
+#[tokio::test]
 async fn a_connection_that_breaks_during_a_read_is_no_refusal() {
     let (server, target) = serve(Script { mute: true, ..Default::default() }).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

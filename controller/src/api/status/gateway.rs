@@ -118,7 +118,7 @@ struct Readings {
     switch: SwitchReport,
     /// The switch has not answered in time, so `switch` is empty.
     is_switch_silent: bool,
-    /// About the queues that give metalinks priority. Empty if they were not known in time.
+    /// The result of the checks of the queues that give metalinks priority; the default if they have timed out.
     priorities: priorities::Findings,
     disk: WriteTest,
 }

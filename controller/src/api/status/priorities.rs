@@ -41,7 +41,8 @@ pub(super) fn has_promised_rates(controller: &DmuxService) -> bool {
 #[derive(Default)]
 pub(super) struct Findings {
     pub problems: Vec<Problem>,
-    /// Whether the switch has shown its shapers. If not, an empty `problems` is no evidence that the queues are right.
+    /// Whether the switch has answered the read of its shapers, if only to say that it has none. If not, an empty
+    /// `problems` is no evidence that the queues are right.
     pub has_read_switch: bool,
 }
 

@@ -237,7 +237,8 @@ fn a_metalink_is_policed(network: &mut Network) {
     assert_eq!(dropped_by_meter(), 0);
 
     // The model dates a frame by its arrival, so a meter's clock can run backwards for a frame that has waited. The
-    // clock then wraps around, which credits up to a quarter of a second. At the lower rate that is far less than a frame.
+    // clock then wraps around, which credits up to a quarter of a second. So lower the rate until that credit is far
+    // less than a frame.
     let mli = get(BERLIN_API, "metalinks")[0]["id"]["mli"].as_u64().unwrap();
     network.run(None, &format!("dmux metalink adjust {mli} --gateway berlin --rate 8k"));
     wait("the chip has the lower rate", || (get(BERLIN_API, "metalinks")[0]["rx"]["rate"] == 8_000).then_some(()));

@@ -34,7 +34,8 @@ pub enum SessionError {
         call: &'static str,
         after: Duration,
     },
-    /// The switch or the transport returned an error. `is_refusal` tells whether it is about the request.
+    /// The switch or the transport returned an error. Despite the name, this is not always a refusal: see
+    /// `is_refusal`.
     #[error("{call} failed: {:?}: {}", status.code(), status.message())]
     Refused { call: &'static str, status: Box<Status> },
     /// The stream and with it the session have ended. Connect again.
@@ -80,7 +81,7 @@ impl SessionError {
         }
     }
 
-    /// Whether the switch has considered the request, and answered it with an error.
+    /// Whether the switch itself has answered, with an error other than UNAVAILABLE.
     #[doc(hidden)]
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Refused { .. }) && !self.is_unanswered()

@@ -190,6 +190,8 @@ impl Session {
             }
             // The switch has too many reads in progress.
             Err(e) if e.code() == Some(Code::ResourceExhausted) => Err(e),
+            // The switch has lost the program that it had, as a Tofino does when its driver refuses the next one.
+            Err(e) if self.is_loaded.is_some() && e.code() == Some(Code::FailedPrecondition) => Err(e),
             // Switches return different errors for an unknown extern.
             Err(e) if e.is_refusal() => Ok(None),
             Err(e) => Err(e),

@@ -100,7 +100,7 @@ pub(super) enum Queues {
     Unused,
     /// The operator has set them up where the controller cannot see it.
     Vouched,
-    /// The switch has not answered in time.
+    /// The switch is disconnected, not ready or too slow.
     Unread,
     /// They have a finding.
     Faulty,
